@@ -22,6 +22,7 @@ use poold_api::agent::{AgentApi, Agents, LocalFacts};
 use poold_api::backup::{agent::BackupAgentApi, service::BackupApi, targets::BackupTargetApi};
 use poold_api::backup::{plans::BackupPlanApi, scheduler};
 use poold_api::certificates;
+use poold_api::container::{secrets::SecretApi, service::ContainerApi};
 use poold_api::diagnostics::Reporter;
 use poold_api::host::check::{self, CheckAgentApi, CheckApi};
 use poold_api::host::disks::DiskApi;
@@ -67,9 +68,9 @@ use poold_host::transfers::{Uploads, VolumeTransfers};
 use poold_host::workloads::Executor;
 use poold_host::{backup, evacuation, images, lease, replica, workloads};
 use proto::v1::{
-    confirmation_service_server::ConfirmationServiceServer,
+    confirmation_service_server::ConfirmationServiceServer, container_service_server::ContainerServiceServer,
     notification_service_server::NotificationServiceServer, oidc_service_server::OidcServiceServer,
-    silence_service_server::SilenceServiceServer,
+    secret_service_server::SecretServiceServer, silence_service_server::SilenceServiceServer,
 };
 
 use proto::{
@@ -240,6 +241,7 @@ pub async fn run(mut context: NodeContext, metrics_port: Option<TcpListener>) ->
     tasks.spawn(address_changes::forget(context.clone()));
     tasks.spawn(notifications::run(context.clone()));
     tasks.spawn(balancer::run(context.clone()));
+    tasks.spawn(poold_host::containers::run(context.clone(), images.clone()));
     tasks.spawn(alerts::watch(context.clone(), leader.clone(), agents.clone()));
     tasks.spawn(scheduler::run(context.clone()));
     tasks.spawn(check::sweep(context.clone(), checks));
@@ -297,6 +299,8 @@ fn routes(
         .add_service(SnapshotServiceServer::new(SnapshotApi::new(context.clone())))
         .add_service(BackupPlanServiceServer::new(BackupPlanApi::new(context.clone())))
         .add_service(MetadataServiceServer::new(MetadataApi(context.clone())))
+        .add_service(ContainerServiceServer::new(ContainerApi(context.clone())))
+        .add_service(SecretServiceServer::new(SecretApi(context.clone())))
         .add_service(GroupServiceServer::new(GroupApi::new(context.clone())))
         .add_service(RecoveryServiceServer::new(RecoveryApi::new(context.clone(), agents.clone())))
         .add_service(ClusterServiceServer::new(ClusterApi::new(context.clone())))

@@ -6,6 +6,7 @@ pub mod admin;
 pub mod agent;
 pub mod backup;
 pub mod certificates;
+pub mod container;
 pub mod diagnostics;
 pub mod host;
 pub mod live;

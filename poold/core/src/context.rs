@@ -54,6 +54,8 @@ pub struct NodeContext {
     pub witness: bool,
     /// The program to run for alerts, with its arguments; empty if there is none.
     pub event_command: Vec<String>,
+    /// The configured folder of the package `poold-guest`.
+    pub guest_dir: Option<PathBuf>,
     /// The programs for q35 VMs.
     pub qemu: QemuSettings,
     /// The HTTP proxy for downloads.

@@ -34,6 +34,7 @@ impl HostConfig {
             evacuation_seconds: None,
             witness: false,
             event_command: Vec::new(),
+            guest_dir: None,
             qemu: None,
             swtpm: None,
             qemu_accelerator: None,

@@ -1,6 +1,10 @@
 //! gRPC errors with a machine-readable cause (`pool.v1.ErrorDetail`) in their details.
 
-use pool_state::{Outcome, Rejection, RejectionClass, rejection::PcRejection, resolve::Unresolved};
+use pool_state::{
+    Outcome, Rejection, RejectionClass,
+    rejection::{ContainerRejection, PcRejection},
+    resolve::Unresolved,
+};
 use prost::Message as _;
 use proto::v1::ErrorDetail;
 use tonic::{Code, Status};
@@ -67,7 +71,7 @@ macro_rules! refusal {
         }
     )*};
 }
-refusal!(Rejection, PcRejection, Unresolved);
+refusal!(Rejection, ContainerRejection, PcRejection, Unresolved);
 
 /// Converts a rejected command or an unresolved reference to a gRPC status.
 pub fn rejected(refusal: &impl Refusal) -> Status {

@@ -12,6 +12,7 @@
 
 pub mod backup;
 pub mod check;
+pub mod containers;
 pub mod evacuation;
 pub mod facts;
 pub mod images;

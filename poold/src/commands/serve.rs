@@ -107,6 +107,7 @@ pub async fn run(
         memory_proof: memory_proof.or(config.prove_memory).unwrap_or_default(),
         witness: config.witness,
         event_command: config.event_command.clone(),
+        guest_dir: config.guest_dir.clone(),
         qemu: config.qemu_settings(),
         consensus: consensus.clone(),
         clients: consensus.clients(),

@@ -60,6 +60,7 @@ fn service(pool: &TestPool) -> SessionApi {
         proxy: catalogue::proxy::ProxySettings::default(),
         witness: false,
         event_command: Vec::new(),
+        guest_dir: None,
         qemu: poold_core::config::QemuSettings::default(),
         clients: consensus.clients(),
         consensus,

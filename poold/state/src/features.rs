@@ -174,6 +174,8 @@ pub enum Feature {
     Backups,
     /// Objects have labels, descriptions and protection, and roles can be limited to labels.
     Labels,
+    /// VMs can be containers, and the pool stores their secrets.
+    Containers,
 }
 
 impl Feature {
@@ -239,6 +241,7 @@ impl Feature {
             | Self::AutomaticBalance
             | Self::Q35
             | Self::Labels
+            | Self::Containers
             | Self::Backups => 6,
         }
     }
@@ -256,6 +259,11 @@ impl PoolState {
     pub fn disks_max(&self, spec: &VmSpec) -> usize {
         let has_slots = spec.pci.is_some() && self.has_feature(Feature::CompleteImports);
         if has_slots { crate::limits::VM_DISKS_MAX } else { crate::limits::VM_MMIO_DISKS_MAX }
+    }
+
+    pub(crate) fn templates_max(&self) -> usize {
+        use crate::limits::{TEMPLATES_MAX, TEMPLATES_WITH_IMAGES_MAX};
+        if self.has_feature(Feature::Containers) { TEMPLATES_WITH_IMAGES_MAX } else { TEMPLATES_MAX }
     }
 
     /// Returns the default settings for a new template. The caller must set vCPUs and memory.
@@ -289,7 +297,10 @@ impl PoolState {
             Command::Template(
                 TemplateCommand::ImportTemplate { template, .. }
                 | TemplateCommand::TemplateFromVm { template, .. },
-            ) => template.spec.pc.as_ref().map(|_| Feature::Q35.level()),
+            ) => {
+                let of_container = template.spec.container.as_ref().map(|_| Feature::Containers.level());
+                template.spec.pc.as_ref().map(|_| Feature::Q35.level()).max(of_container)
+            }
             Command::Vm(VmCommand::SetVm(set)) => {
                 set.to.level().max(set.seed.as_ref().map(|_| Feature::GuestSettings.level()))
             }

@@ -186,7 +186,14 @@ impl Pool {
         let from = self.vm(vm).spec.clone();
         let mut to = from.clone();
         change(&mut to);
-        Command::Vm(VmCommand::SetVm(Box::new(SetVm { vm, name: None, from, to, seed: None })))
+        Command::Vm(VmCommand::SetVm(Box::new(SetVm {
+            vm,
+            name: None,
+            from,
+            to,
+            seed: None,
+            texts: Vec::new(),
+        })))
     }
 
     /// Creates a stopped VM with one disk.

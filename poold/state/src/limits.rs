@@ -75,6 +75,26 @@ limits! {
     pub const GROUP_MEMBERS_MAX: usize = 1_000;
     /// Maximum number of templates per pool; few enough for an operator to review.
     pub const TEMPLATES_MAX: usize = 256;
+    /// Maximum number of templates from feature level 6, where each container image is one.
+    pub const TEMPLATES_WITH_IMAGES_MAX: usize = 1_024;
+    /// Number of containers that share one copy of an image before it is copied to more hosts.
+    pub const CONTAINERS_PER_IMAGE_COPY: usize = 10;
+    /// How long the root disk from before a container's update is kept, and a pulled image after its last container.
+    pub const CONTAINER_KEEP_MS: u64 = 7 * 24 * 3_600_000;
+    /// Minimum memory of a container, which includes its kernel.
+    pub const CONTAINER_MEMORY_BYTES_MIN: u64 = 64 << 20;
+    /// Maximum size of a container's command and environment, and of its image's. A log entry holds both twice.
+    pub const CONTAINER_TEXT_BYTES_MAX: u64 = 32 << 10;
+    /// Maximum number of a container's files, and of its secrets.
+    pub const CONTAINER_FILES_MAX: usize = 64;
+    /// Maximum total size of a container's files, which arrive in one log entry.
+    pub const CONTAINER_FILES_BYTES_MAX: u64 = 128 << 10;
+    /// Maximum total size of a container's secrets, which reach its VM process in one message.
+    pub const CONTAINER_SECRETS_BYTES_MAX: u64 = 512 << 10;
+    /// Maximum number of secrets in a pool.
+    pub const SECRETS_MAX: usize = 4_096;
+    /// Maximum total size of all secrets, which every host keeps in memory.
+    pub const SECRETS_BYTES_MAX: u64 = 8 << 20;
     /// Maximum number of versions per template: the current one and two for rollback. Each version keeps its disks.
     pub const TEMPLATE_VERSIONS_MAX: usize = 3;
     /// Largest description of a template image's source (names, URLs and checksum), in bytes.

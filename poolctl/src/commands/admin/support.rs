@@ -73,6 +73,16 @@ fn put<T: Object>(bundle: &mut Map<String, Value>, name: &str, answer: Result<Ve
     bundle.insert(name.to_owned(), value);
 }
 
+/// Removes a container's commands, environment and file digests, which often reveal passwords.
+fn without_passwords(mut vm: proto::v1::Vm) -> proto::v1::Vm {
+    if let Some(container) = vm.spec.as_mut().and_then(|spec| spec.container.as_mut()) {
+        container.process = None;
+        container.image.iter_mut().for_each(|image| image.defaults = None);
+        container.files.iter_mut().for_each(|file| file.sha256.clear());
+    }
+    vm
+}
+
 async fn collect(session: &Session, bundle: &mut Map<String, Value>) {
     let client = &session.client;
     let pool = call!(client, PoolServiceClient, show, PoolShowRequest {}).await;
@@ -81,7 +91,7 @@ async fn collect(session: &Session, bundle: &mut Map<String, Value>) {
     let hosts = call!(client, HostServiceClient, list, ListHostsRequest::default()).await;
     put(bundle, "hosts", hosts.map(|list| list.hosts));
     let vms = call!(client, VmServiceClient, list, ListVmsRequest::default()).await;
-    put(bundle, "vms", vms.map(|list| list.vms));
+    put(bundle, "vms", vms.map(|list| list.vms.into_iter().map(without_passwords).collect()));
     let volumes = call!(client, VolumeServiceClient, list, ListVolumesRequest::default()).await;
     put(bundle, "volumes", volumes.map(|list| list.volumes));
     let images = call!(client, ImageServiceClient, list, ListImagesRequest::default()).await;

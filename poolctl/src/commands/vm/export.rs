@@ -88,6 +88,11 @@ pub async fn run(arguments: ExportArguments, session: &mut Session) -> Result<()
     check_name(&path)?;
     let (name, snapshot) = given.split_once('@').unwrap_or((&given, ""));
     let vm = call!(session.client, VmServiceClient, show, VmRef { r#ref: name.to_owned() }).await?;
+    if vm.container.is_some() {
+        let cause = "a container has no kernel on its disks, so no other hypervisor can boot it";
+        let failure = Failure::new(Exit::Blocked, "VM_IS_CONTAINER", format!("vm {name}"), cause);
+        return Err(failure.with_remedy("back it up, or export its disks with `poolctl volume export`"));
+    }
     let disks = match snapshot {
         "" => present_disks(session, &vm).await?,
         snapshot => snapshot_disks(session, &vm, snapshot).await?,

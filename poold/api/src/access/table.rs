@@ -186,6 +186,8 @@ pub(super) const PUBLIC: &[(&str, Methods)] = &[
             ("Plan", VIEW),
         ],
     ),
+    ("pool.v1.ContainerService", &[("Update", OPERATE)]),
+    ("pool.v1.SecretService", &[("Create", OPERATE), ("List", VIEW), ("Delete", OPERATE)]),
     ("pool.v1.MetadataService", &[("Set", OPERATE)]),
     ("pool.v1.TaskService", &[("List", VIEW), ("Show", VIEW), ("Cancel", OPERATE), ("Watch", VIEW)]),
     ("pool.v1.EventService", &[("Watch", VIEW), ("List", VIEW), ("Audit", ADMIN)]),

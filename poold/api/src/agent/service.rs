@@ -10,6 +10,7 @@ use poold_host::images;
 use poold_host::images::{ImageError, ImageStore, ImageTransferError};
 use poold_host::supervisor::Supervisor;
 use poold_host::supervisor::owner_of;
+use proto::v1::{AgentGuestRequest, AgentGuestResponse};
 use proto::{
     MigrationPart, VmId, VolumeId,
     v1::{
@@ -170,6 +171,17 @@ impl AgentService for AgentApi {
         let (digest, holders) = stored.map_err(|error| spread_status(&error))?;
         let holders = holders.iter().map(|host| host.0).collect();
         Ok(Response::new(AgentFirmware { blake3: digest.to_string(), holders, ..described }))
+    }
+
+    async fn import_guest(
+        &self,
+        request: Request<AgentGuestRequest>,
+    ) -> Result<Response<AgentGuestResponse>, Status> {
+        require_host(&request)?;
+        // Finish even if the client's attempt times out, so that its next attempt finds the images.
+        let import = tokio::spawn(images::guest::import(self.context.clone(), self.images.clone()));
+        import.await.map_err(|panic| Status::internal(panic.to_string()))??;
+        Ok(Response::new(AgentGuestResponse {}))
     }
 
     async fn read_snapshot(

@@ -233,6 +233,9 @@ impl BackupService for BackupApi {
             }));
         }
         let (options, notes) = restore::plan(&self.0.context.consensus.local(), &manifest, &request)?;
+        if let Some(spec) = manifest.settings.spec.as_ref().filter(|_| options.folder.is_none()) {
+            poold_host::images::guest::ensure(&self.0.context, spec).await?;
+        }
         self.refresh_reach(found.repository.key.target).await;
         let work = BackupWork::Restore { backup: found.backup.id, options: Box::new(options) };
         let command = pool_state::Command::from(BackupCommand::StartJob {

@@ -26,6 +26,7 @@ use proto::v1::{
     ListNotificationChannelsRequest, ListNotificationChannelsResponse, ListSilencesRequest,
     ListSilencesResponse, NotificationChannel, Silence,
 };
+use proto::v1::{ListSecretsRequest, ListSecretsResponse, Secret};
 use proto::v1::{ListSshKeysRequest, ListSshKeysResponse, SshKey};
 use tonic::{Code, Response, Status};
 
@@ -94,6 +95,7 @@ lists! {
     ListNetworksRequest => ListNetworksResponse: networks of Network, |it| id(it.id);
     ListSessionsRequest => ListSessionsResponse: sessions of Session, |it| id(it.id);
     ListSnapshotsRequest => ListSnapshotsResponse: snapshots of Snapshot, |it| id(it.id);
+    ListSecretsRequest => ListSecretsResponse: secrets of Secret, |it| (0, it.name.clone());
     ListSshKeysRequest => ListSshKeysResponse: keys of SshKey, |it| (0, it.name.clone());
     ListTasksRequest => ListTasksResponse: tasks of Task, |it| id(it.id);
     ListTemplatesRequest => ListTemplatesResponse: templates of Template, |it| id(it.id);

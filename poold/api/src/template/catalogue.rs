@@ -116,7 +116,8 @@ fn update_job(state: &PoolState, template: &Template, meta: Option<RequestMeta>)
         (is_chosen || volume.replicas_wanted > state.default_replicas()).then_some(volume.replicas_wanted)
     });
     let known = Some(source.checksum.clone());
-    let template = NewTemplate { name: template.name.clone(), user, spec, source: Some(source) };
+    let template =
+        NewTemplate { name: template.name.clone(), user, spec, source: Some(source), automatic: false };
     Ok(FetchJob { system, template, known, replicas: replicas.unwrap_or(0), meta })
 }
 

@@ -6,23 +6,25 @@ use pool_state::scope::HIDDEN;
 use pool_state::{
     Command, PoolState,
     command::{TemplateCommand, Updates},
-    spec::{GuestSeed, UserKeys},
+    rejection::require_setting,
+    spec::{GuestSeed, SeedText, UserKeys},
     state::{self, AfterProvisioning, NewVm, TemplateVersion},
 };
 use poold_core::convert::metadata;
 use poold_core::{
     auth::{Principal, require_user},
     context::NodeContext,
-    convert::{guest, spec},
+    convert::{container::Additions, guest, spec},
     status::detailed,
 };
-use poold_host::images::firmware;
+use poold_host::images::{self, firmware};
 use poold_host::{
     supervisor::Supervisor,
     transfers::{VolumeTransfers, new_template},
 };
 use proto::{
     ByteCount,
+    container::ContainerKind,
     v1::{
         self, CreateTemplateRequest, CreateVmFromTemplateRequest, DeleteTemplateRequest,
         FetchTemplateRequest, ImportVolumePart, ListTemplatesRequest, ListTemplatesResponse, RequestMeta,
@@ -94,44 +96,35 @@ fn updates(word: &str) -> Result<Updates, Status> {
     }
 }
 
-/// Builds the Raft command that creates a VM from a template.
-///
-/// # Errors
-/// The request contains an unknown name or an invalid value.
-pub fn create_command(state: &PoolState, request: CreateVmFromTemplateRequest) -> Result<Command, Status> {
+/// Builds the login and cloud-init settings of a new VM, and adds the texts that they refer to.
+fn new_seed(
+    state: &PoolState,
+    (template, version): (&state::Template, &TemplateVersion),
+    request: &CreateVmFromTemplateRequest,
+    texts: &mut Vec<SeedText>,
+) -> Result<GuestSeed, Status> {
     let CreateVmFromTemplateRequest {
-        meta,
-        name,
-        template,
-        spec: named,
-        disk_size_bytes,
-        no_start,
-        user,
-        ssh_keys,
+        meta, name, user, ssh_keys, user_data, network_config, password, ..
+    } = request;
+    let own = [guest::user_data(user_data)?, guest::network_config(network_config)?]
+        .map(|text| (!text.is_empty()).then(|| SeedText::from(text)));
+    let [user_data, network_config] = own.each_ref().map(|text| text.as_ref().map(SeedText::hash));
+    texts.extend(own.into_iter().flatten());
+    let unique = format!("{} {name} {}", state.settings.pool_id, meta.clone().unwrap_or_default().request_id);
+    let mut seed = GuestSeed {
+        password_hash: guest::password_hash(password, &unique)?,
+        user: if user.is_empty() { version.user.clone() } else { guest::user(user.clone())? },
+        ssh_keys: guest::ssh_keys(ssh_keys)?,
         user_data,
         network_config,
-        replace_ssh_keys,
-        metadata: _,
-        new_disk_bytes,
-        password,
-        host,
-    } = request;
-    let (template, version) = views::found(state.resolve_version(&template))?;
-    let mut spec = spec::with_changes(state, version.spec.clone(), named.unwrap_or_default())?;
-    let texts: Vec<_> = [guest::user_data(&user_data)?, guest::network_config(&network_config)?]
-        .map(|text| (!text.is_empty()).then(|| text.into()))
-        .into();
-    let hash = |index: usize| texts[index].as_ref().map(state::SeedText::hash);
-    let unique = format!("{} {name} {}", state.settings.pool_id, meta.unwrap_or_default().request_id);
-    let mut seed = GuestSeed {
-        password_hash: guest::password_hash(&password, &unique)?,
-        user: if user.is_empty() { version.user.clone() } else { guest::user(user)? },
-        ssh_keys: guest::ssh_keys(&ssh_keys)?,
-        user_data: hash(0),
-        network_config: hash(1),
         ..GuestSeed::default()
     };
-    if replace_ssh_keys {
+    if seed.user.is_empty()
+        && version.spec.container.as_ref().is_some_and(|it| it.image.kind == ContainerKind::System)
+    {
+        "root".clone_into(&mut seed.user);
+    }
+    if request.replace_ssh_keys {
         if seed.user.is_empty() {
             return Err(guest::unknown_user());
         }
@@ -140,7 +133,32 @@ pub fn create_command(state: &PoolState, request: CreateVmFromTemplateRequest) -
         // snapshot of the new VM, and is the same on every retry.
         seed.replace_keys(&keys, template.id.0).reset = template.id.0;
     }
-    spec.seed = Some(Box::new(seed));
+    Ok(seed)
+}
+
+/// Builds the Raft command that creates a VM from a template.
+///
+/// # Errors
+/// The request contains an unknown name or an invalid value.
+pub fn create_command(
+    state: &PoolState,
+    mut request: CreateVmFromTemplateRequest,
+) -> Result<Command, Status> {
+    let (template, version) = views::found(state.resolve_version(&request.template))?;
+    let (object, named) = (format!("template {}", template.name), request.spec.take().unwrap_or_default());
+    let (mut spec, Additions { new_mounts, mut texts }) =
+        spec::with_container_changes(state, object, version.spec.clone(), named)?;
+    let seed = new_seed(state, (template, version), &request, &mut texts)?;
+    if spec.container.as_ref().is_some_and(|it| it.image.kind == ContainerKind::Application) {
+        let is_unused = seed == GuestSeed { user: version.user.clone(), ..GuestSeed::default() };
+        views::found(require_setting(is_unused, || {
+            "an application has no login and no cloud-init; use --env, --file and `poolctl container exec`"
+                .into()
+        }))?;
+    } else {
+        spec.seed = Some(Box::new(seed));
+    }
+    let CreateVmFromTemplateRequest { name, disk_size_bytes, no_start, new_disk_bytes, host, .. } = request;
     if no_start && !host.is_empty() {
         let (cause, remedy) = ("a VM that is not started has no host", "name the host when you start the VM");
         return Err(detailed(
@@ -156,11 +174,11 @@ pub fn create_command(state: &PoolState, request: CreateVmFromTemplateRequest) -
         spec,
         disk_size: (disk_size_bytes > 0).then_some(ByteCount(disk_size_bytes)),
         then: if no_start { AfterProvisioning::Stay } else { AfterProvisioning::Start },
+        new_mounts,
         empty_disks: new_disk_bytes.into_iter().map(ByteCount).collect(),
         host: if host.is_empty() { None } else { Some(views::found(state.resolve_host(&host))?.id) },
     });
     let (template, version) = (template.id, version.number);
-    let texts = texts.into_iter().flatten().collect();
     Ok(TemplateCommand::CreateFromTemplate { template, version, vm, texts }.into())
 }
 
@@ -211,7 +229,8 @@ impl TemplateService for TemplateApi {
         };
         // Base the template on the VM's spec, without the disks, which are copied separately, and the cloud-init seed,
         // which holds the VM's identity.
-        let present = pool_state::spec::VmSpec { disks: Vec::new(), seed: None, ..vm.spec.clone() };
+        let mut present = pool_state::spec::VmSpec { disks: Vec::new(), seed: None, ..vm.spec.clone() };
+        present.commit_container();
         let user = vm.spec.seed.as_ref().map(|seed| seed.user.clone()).unwrap_or_default();
         let mut template = new_template(&before, present, template.unwrap_or_default())?;
         if template.user.is_empty() {
@@ -292,6 +311,7 @@ impl TemplateService for TemplateApi {
         let metadata = metadata::requested(request.metadata.take());
         let command = create_command(&before, request)?;
         if let Command::Template(TemplateCommand::CreateFromTemplate { vm, .. }) = &command {
+            images::guest::ensure(&self.context, &vm.spec).await?;
             firmware::ensure(&self.context, &principal, &vm.spec).await?;
         }
         let (outcome, state) = self.context.change(&principal, meta, command.with_metadata(metadata)).await?;
@@ -324,6 +344,7 @@ mod tests {
             name: "golden".to_owned(),
             versions: vec![version],
             update_at_ms: None,
+            expires_ms: None,
             metadata: state::Metadata::default(),
         };
         let mut state = PoolState::default();

@@ -13,7 +13,7 @@ use pool_state::{
     state::{self, Group, GroupRule, HostState, Image, Task, TaskKind, TaskState, Vm, Volume},
 };
 use poold_core::clock::unix_ms;
-use poold_core::convert::spec;
+use poold_core::convert::{container_status, spec};
 use poold_core::status;
 use poold_core::status::Refusal;
 use proto::{
@@ -94,8 +94,6 @@ fn vm_name(state: &PoolState, vm: VmId) -> String {
 pub fn vm(state: &PoolState, vm: &Vm) -> v1::Vm {
     let machine = spec::message(state, vm.running_spec());
     v1::Vm {
-        container: None,
-        undo_until_ms: None,
         id: vm.id.0,
         notes: Vec::new(),
         name: vm.name.clone(),
@@ -128,7 +126,9 @@ pub fn vm(state: &PoolState, vm: &Vm) -> v1::Vm {
         nics: machine.nics,
         spec: Some(spec::message(state, &vm.spec)),
         pending: vm.pending().map(|setting| setting.as_str().to_owned()).collect(),
-        seed: vm.running_spec().seed.as_ref().map(|_| vm.seed_use.as_str()).unwrap_or_default().to_owned(),
+        seed: if vm.running_spec().has_cloud_init() { vm.seed_use.as_str() } else { "" }.to_owned(),
+        container: container_status::message(vm),
+        undo_until_ms: vm.container.undo_at(unix_ms()).map(|undo| undo.until_ms),
         // Only the VM's process knows `boot_notes` and `guest`; `guest_info::add_all` fills them in.
         boot_notes: Vec::new(),
         guest: None,
@@ -461,15 +461,16 @@ pub fn waiting_task(state: &PoolState, task: &Task, obstacle: Option<String>) ->
             Some(before) if before.is_ready() => "reverting disks".to_owned(),
             _ => "snapshotting the current state".to_owned(),
         },
-        TaskKind::TemplateCreate | TaskKind::TemplateCopy | TaskKind::VmCreate => {
-            match task.vm.and_then(|vm| state.vms.get(&vm)) {
-                Some(vm) => state.vm_state(vm).as_str().to_owned(),
-                None => state.provisionings.get(&task.id).map_or(String::new(), |provisioning| {
-                    let made = provisioning.disks.iter().filter(|disk| disk.volume.is_some()).count();
-                    format!("{made} of {} disks cloned", provisioning.disks.len())
-                }),
-            }
-        }
+        TaskKind::TemplateCreate
+        | TaskKind::TemplateCopy
+        | TaskKind::VmCreate
+        | TaskKind::ContainerUpdate => match task.vm.and_then(|vm| state.vms.get(&vm)) {
+            Some(vm) => state.vm_state(vm).as_str().to_owned(),
+            None => state.provisionings.get(&task.id).map_or(String::new(), |provisioning| {
+                let made = provisioning.disks.iter().filter(|disk| disk.volume.is_some()).count();
+                format!("{made} of {} disks cloned", provisioning.disks.len())
+            }),
+        },
         TaskKind::Backup { .. } => {
             obstacle.clone().unwrap_or_else(|| backup::phase(state, task.id).to_owned())
         }

@@ -74,7 +74,7 @@ pub async fn add_all(agents: &Agents, vm: &Vm, message: &mut v1::Vm) {
     let Some(host) = vm.placement else { return };
     let asked = tokio::time::timeout(ANSWER_TIMEOUT, agents.vm_stats(host, vm.id)).await;
     let Some(status) = asked.ok().and_then(Result::ok).and_then(|machine| machine.status) else { return };
-    if let (Some(seed), Some(_)) = (status.seed, &vm.running_spec().seed)
+    if let Some(seed) = status.seed.filter(|_| vm.running_spec().has_cloud_init())
         && vm.seed_use != SeedUse::Read
     {
         let seen = if seed.reads > 0 { SeedUse::Read } else { SeedUse::Unread };

@@ -12,14 +12,14 @@ use pool_state::{
     Command, Outcome, PoolState, Rejection,
     command::{CloneSource, SetVm, VmCommand},
     features::Feature,
-    rejection::{PcRejection, VmRejection},
+    rejection::{PcRejection, VmRejection, require_setting},
     spec::{GuestSeed, Setting, UserKeys},
     state::{DiskCloning, StopMode},
 };
 use poold_core::auth::{Principal, require_user};
 use poold_core::context::NodeContext;
 use poold_core::convert::metadata;
-use poold_core::convert::{guest, pc, spec};
+use poold_core::convert::{container::Additions, guest, pc, spec};
 use poold_core::status::{reason, rejected};
 use poold_host::images::firmware;
 use poold_host::supervisor::Supervisor;
@@ -126,13 +126,28 @@ fn set_command(state: &PoolState, request: &SetVmRequest) -> Result<Command, Sta
     let mut kept = spec::with_changed_nics(state, vm, kept, change_nics)?;
     pc::eject(state, &vm.name, &mut kept, eject)?;
     let seed = guest::seed_change(vm.spec.seed.as_deref(), seed.as_ref())?;
-    let to = spec::with_changes(state, kept, spec.clone().unwrap_or_default())?;
+    let (to, Additions { new_mounts, texts }) = spec::with_container_changes(
+        state,
+        format!("vm {}", vm.name),
+        kept,
+        spec.clone().unwrap_or_default(),
+    )?;
+    views::found(require_setting(new_mounts.is_empty(), || {
+        format!("the volume for {} does not exist; `poolctl container update` creates it", new_mounts[0].path)
+    }))?;
     // An existing guest gets another machine only on request.
     if vm.spec.pc.is_none() && to.pc.is_some() && spec.as_ref().is_some_and(|spec| spec.machine.is_none()) {
         return Err(rejected(&PcRejection::NeedsQ35));
     }
     let name = (!name.is_empty()).then(|| name.clone());
-    Ok(Command::Vm(VmCommand::SetVm(Box::new(SetVm { vm: vm.id, name, from: vm.spec.clone(), to, seed }))))
+    Ok(Command::Vm(VmCommand::SetVm(Box::new(SetVm {
+        vm: vm.id,
+        name,
+        from: vm.spec.clone(),
+        to,
+        seed,
+        texts,
+    }))))
 }
 
 /// Builds the command that clones a VM or VM snapshot. `present` is the source VM's seed.

@@ -135,6 +135,12 @@ pub const KEYS: &[Key] = &[
         "Program that is called when an alert begins and ends, with its arguments; see docs/alerts.md. Set it on every host.",
     ),
     key(
+        "guest_dir",
+        "\"/opt/poold/guest\"",
+        Some("../share/poold/guest from the folder of poold, or /usr/share/poold/guest"),
+        "Folder with the kernel, agent and tools of containers, from the package poold-guest.",
+    ),
+    key(
         "qemu",
         "\"/usr/local/bin/qemu-system-x86_64\"",
         Some("$POOLD_QEMU, or qemu-system-x86_64 in PATH"),

@@ -1,8 +1,10 @@
 //! Conversions between API messages and the pool state.
 //!
-//! - [`spec`] and [`pc`] convert VM settings, and [`guest`] validates guest settings. This module converts the reports
+//! - [`spec`], [`pc`] and [`container`] convert VM settings, and [`guest`] validates guest settings. This module converts the reports
 //!   of VM processes.
 
+pub mod container;
+pub mod container_status;
 pub mod guest;
 pub mod metadata;
 mod names;

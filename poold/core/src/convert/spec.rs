@@ -2,7 +2,7 @@
 //! renders them.
 
 use super::{
-    guest,
+    container, guest,
     names::{image, image_name, volume_name},
     pc,
 };
@@ -10,13 +10,13 @@ use crate::status::{detailed, found};
 use pool_state::{
     PoolState, Rejection,
     features::Feature,
-    rejection::{ObjectKind, VmRejection},
+    rejection::{ContainerRejection, ObjectKind, VmRejection, require_setting},
     spec::{DiskSpec, GuestSeed, HaPolicy, NicSpec, PciBus, VmSpec},
     state::{ContentHash, Vm},
 };
 use proto::{
     ByteCount, MacAddress, MemoryPages,
-    cpu::{CpuProfile, ParseCpuLevelError, ParseCpuProfileError},
+    cpu::{CpuLevel, CpuProfile, ParseCpuLevelError, ParseCpuProfileError},
     net::ParseMacError,
     v1,
 };
@@ -54,8 +54,11 @@ pub fn with_changes(state: &PoolState, mut spec: VmSpec, named: v1::VmSpec) -> R
         freeze,
         bus,
         memory_max_bytes,
-        container: _,
+        container,
     } = named;
+    found(require_setting(container.is_none(), || {
+        "it must be created from the template of an image".into()
+    }))?;
     spec.vcpus = vcpus.unwrap_or(spec.vcpus);
     spec.memory = memory_bytes.map_or(spec.memory, ByteCount);
     for disk in disks {
@@ -77,11 +80,7 @@ pub fn with_changes(state: &PoolState, mut spec: VmSpec, named: v1::VmSpec) -> R
     if let Some(profile) = profile {
         spec.cpu_profile = cpu_profile(&profile)?;
     }
-    if let Some(level) = cpu_level {
-        let level = (!level.is_empty()).then(|| level.parse()).transpose();
-        spec.cpu_level =
-            level.map_err(|error: ParseCpuLevelError| Status::invalid_argument(error.to_string()))?;
-    }
+    spec.cpu_level = cpu_level.as_deref().map_or(Ok(spec.cpu_level), self::cpu_level)?;
     if let Some(cluster) = cluster.filter(|name| !name.is_empty()) {
         spec.cluster = found(state.resolve_cluster(&cluster))?.map(|cluster| cluster.id);
     }
@@ -108,6 +107,22 @@ pub fn with_changes(state: &PoolState, mut spec: VmSpec, named: v1::VmSpec) -> R
     Ok(spec)
 }
 
+/// Like [`with_changes`], for requests that may also have a container's settings. `object` names the owner of `spec`.
+///
+/// # Errors
+/// See [`with_changes`] and [`container::change`].
+pub fn with_container_changes(
+    state: &PoolState,
+    object: String,
+    spec: VmSpec,
+    mut named: v1::VmSpec,
+) -> Result<(VmSpec, container::Additions), Status> {
+    let settings = named.container.take().map(|settings| *settings);
+    let mut spec = with_changes(state, spec, named)?;
+    let additions = container::change(state, object, &mut spec, settings)?;
+    Ok((spec, additions))
+}
+
 /// Returns a VM's spec without these disks and NICs. Devices that the guest has not released yet may be named again, to
 /// force their hot-unplug.
 ///
@@ -128,6 +143,14 @@ pub fn without_devices(
             return found(Err(Rejection::from(VmRejection::NoSuchDisk { vm, volume })));
         }
         spec.disks.retain(|other| *other != disk);
+        let Some(container) = &mut spec.container else { continue };
+        container.mounts.retain(|mount| mount.volume != volume.id);
+        if vm.placement.is_some() && vm.running_spec().mounts().any(|mount| mount.volume == volume.id) {
+            return found(Err(ContainerRejection::Mounted {
+                vm: vm.name.clone(),
+                volume: volume.name.clone(),
+            }));
+        }
     }
     for text in nics {
         let has = |spec: &VmSpec| spec.nics.iter().any(|nic| is_named(state, nic, text));
@@ -222,9 +245,10 @@ pub fn message(state: &PoolState, spec: &VmSpec) -> v1::VmSpec {
         pci,
         memory_max,
         pc,
+        container,
     } = spec;
     v1::VmSpec {
-        container: None,
+        container: container.as_deref().map(|it| Box::new(container::message(state, spec, it))),
         machine: Some(if pc.is_some() { pc::Q35 } else { pc::BUILTIN }.to_owned()),
         pc: pc.as_deref().map(|pc| pc::message(state, pc)),
         vcpus: Some(*vcpus),
@@ -329,6 +353,11 @@ pub fn cpu_profile(text: &str) -> Result<Option<CpuProfile>, Status> {
     (!text.is_empty()).then(|| parse(text)).transpose()
 }
 
+fn cpu_level(text: &str) -> Result<Option<CpuLevel>, Status> {
+    let level = (!text.is_empty()).then(|| text.parse()).transpose();
+    level.map_err(|error: ParseCpuLevelError| Status::invalid_argument(error.to_string()))
+}
+
 /// Parses a NIC's requested MAC address, which is used if it is free. An empty text yields `None`, for any address.
 fn mac(text: &str) -> Result<Option<MacAddress>, Status> {
     let parse =
@@ -384,7 +413,7 @@ mod tests {
             ha: HaPolicy::None,
             priority: 7,
             cpu_profile: Some(CpuProfile::Level3),
-            cpu_level: Some(proto::CpuLevel::V2),
+            cpu_level: Some(CpuLevel::V2),
             pages: MemoryPages::Huge,
             hostname: Some("www".to_owned()),
             stop_timeout_s: Some(600),

@@ -7,7 +7,7 @@ use super::{
     settings::{FIRMWARE_FOLDER, Manifest, SavedImage},
 };
 use crate::{
-    images::push,
+    images::{guest, push},
     transfers::{CHUNK_QUEUE_LEN, forward_and_write},
 };
 use backup_protocol::{BackupId, Event, Part, Request};
@@ -23,6 +23,7 @@ use proto::{
     names::disk_name,
     v1::VolumePiece,
 };
+use std::collections::BTreeSet;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
@@ -36,6 +37,8 @@ struct Restore<'r, 'j> {
     /// Total size of the volumes that are complete.
     done_bytes: u64,
     pending: Vec<(VolumeId, TransferGuard)>,
+    /// The volumes that have received any data.
+    written: BTreeSet<VolumeId>,
 }
 
 impl Job<'_> {
@@ -49,8 +52,16 @@ impl Job<'_> {
             manifest.disks().filter(|disk| options.folder.as_ref().is_none_or(|only| disk.folder == *only));
         let total_bytes = disks.map(|disk| disk.size_bytes).fold(0, u64::saturating_add);
         let progress = runner.context().progress.begin(self.record.task, total_bytes);
-        let mut restore =
-            Restore { job: self, backup, manifest, options, progress, done_bytes: 0, pending: Vec::new() };
+        let mut restore = Restore {
+            job: self,
+            backup,
+            manifest,
+            options,
+            progress,
+            done_bytes: 0,
+            pending: Vec::new(),
+            written: BTreeSet::new(),
+        };
         let result = restore.run().await;
         if result.is_err() {
             for session in restore.pending {
@@ -124,6 +135,15 @@ impl Restore<'_, '_> {
                 .filter_map(|(old, new)| Some((new.volume, slot(old)?)))
                 .collect();
         }
+        if let Some(old) = &manifest.settings.spec
+            && let Some((new, saved)) = vm.spec.container.as_mut().zip(old.container.as_ref())
+        {
+            guest::ensure(self.job.runner.context(), old).await?;
+            let copies: Vec<_> = old.disk_volumes().zip(disks.iter().map(|disk| disk.volume)).collect();
+            new.mounts = saved.mounts_of_copies(&copies);
+            vm.empty_volumes =
+                new.mounts.iter().map(|it| it.volume).filter(|it| !self.written.contains(it)).collect();
+        }
         Ok(RestoredVm { firmware, ..vm })
     }
 
@@ -138,18 +158,27 @@ impl Restore<'_, '_> {
         self.pending.push((volume, session));
         let machine = runner.transfers.wait_until_open(volume, key, Some(TaskId(volume.0))).await?;
         let (sender, queue) = mpsc::channel(CHUNK_QUEUE_LEN);
-        forward_and_write(self.forward(part, sender), machine.volume_write(ReceiverStream::new(queue)))
-            .await?;
+        forward_and_write(
+            self.forward(part, volume, sender),
+            machine.volume_write(ReceiverStream::new(queue)),
+        )
+        .await?;
         self.done_bytes += part.size_bytes;
         Ok(ImportedDisk { volume, key })
     }
 
     /// Sends a part's data without its zeros, so that the volume stays thin.
-    async fn forward(&mut self, part: &Part, volume: mpsc::Sender<VolumePiece>) -> Result<(), Status> {
+    async fn forward(
+        &mut self,
+        part: &Part,
+        id: VolumeId,
+        volume: mpsc::Sender<VolumePiece>,
+    ) -> Result<(), Status> {
         self.request(part).await;
         while let Some((offset, piece)) = self.next_piece().await? {
             for (offset, chunk) in (offset..).step_by(CHUNK_BYTES).zip(piece.chunks(CHUNK_BYTES)) {
                 for run in images::runs(chunk) {
+                    self.written.insert(id);
                     let piece = VolumePiece {
                         offset: offset + run.start as u64,
                         data: chunk[run].to_vec(),

@@ -26,7 +26,7 @@ pub(super) const FIRMWARE_FOLDER: &str = "firmware-volume";
 #[serde(default)]
 pub struct Settings {
     /// `None` in the backup of a volume.
-    pub(super) spec: Option<Box<VmSpec>>,
+    pub spec: Option<Box<VmSpec>>,
     /// The I/O limits of each disk.
     pub(super) limits: Vec<VolumeLimits>,
     networks: BTreeMap<NetworkId, String>,
@@ -133,7 +133,7 @@ impl Settings {
         if boot_images(spec).any(|id| !settings.images.contains_key(&id)) {
             return Err(changed());
         }
-        for hash in spec.seed.iter().flat_map(|seed| seed.texts()) {
+        for hash in spec.texts() {
             settings.seed_texts.push(state.seed_texts.get(&hash).ok_or_else(changed)?.bytes().to_vec());
         }
         let firmware = spec.firmware_volume().and_then(|id| state.volumes.get(&id));
@@ -141,7 +141,7 @@ impl Settings {
         Ok(Self { spec: Some(spec.clone()), cluster: state.cluster_name(spec.cluster), ..settings })
     }
 
-    /// Returns the images whose content is in the backup, which are all but the CDs.
+    /// Returns the images whose content is in the backup, which are all but the CDs and a container's guest files.
     pub(super) fn distinct_images(&self) -> Vec<&SavedImage> {
         let mut seen = BTreeSet::new();
         let images =
@@ -183,6 +183,9 @@ impl Settings {
         if let Some(bus) = &mut spec.pci {
             bus.disks.clear();
         }
+        if let Some(container) = &mut spec.container {
+            (container.mounts, container.guest) = (Vec::new(), None);
+        }
         if let Some(pc) = &mut spec.pc {
             (pc.firmware_image, pc.firmware_volume) = (image(pc.firmware_image), None);
             pc.disk_models.clear();
@@ -205,7 +208,14 @@ impl Settings {
         let disk_models = old.disk_volumes().map(|disk| old.disk_model(disk)).collect();
         let seed_texts = self.seed_texts.iter().cloned().map(Into::into).collect();
         Ok(Translated {
-            vm: RestoredVm { spec, disk_models, firmware: None, seed_texts, libtpms: self.libtpms },
+            vm: RestoredVm {
+                spec,
+                disk_models,
+                firmware: None,
+                seed_texts,
+                libtpms: self.libtpms,
+                empty_volumes: Vec::new(),
+            },
             notes,
         })
     }

@@ -8,12 +8,14 @@
 //!
 //! - [`store`]: the image files.
 //! - [`firmware`]: creates firmware images from a host's packages.
+//! - [`guest`]: does the same for the kernel, agent and tools of containers.
 //! - [`replication`]: transfers to and from other hosts, and the task that fetches missing images and collects garbage.
 //!
 //! Invariants: a file named by its digest is complete and was durable before it got that name; a failed import leaves
 //! nothing behind; content is verified against the digest whenever it arrives and whenever a VM starts from it.
 
 pub mod firmware;
+pub mod guest;
 mod replication;
 mod store;
 #[cfg(test)]

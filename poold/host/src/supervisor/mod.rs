@@ -52,6 +52,7 @@ pub use memory_cache::{CachedMemory, MemoryCache, budget as kept_budget};
 pub use owners::owner_of;
 pub use process::ProcessError;
 pub use proto::{ProcessKey, StopMode, Subject};
+pub use scope::raise_oom_score;
 pub use status::{MigrationStatus, ProcessStatus};
 
 use consoles::Consoles;
@@ -115,6 +116,8 @@ pub struct ProcessEnd {
     pub log_tail: String,
     /// Whether the process was ended by the host's shutdown, as opposed to exiting by itself.
     pub went_with_host: bool,
+    /// The last report of a container's agent.
+    pub container: Option<pool_state::state::ContainerStatus>,
 }
 
 impl ProcessEnd {
@@ -528,6 +531,7 @@ impl Supervisor {
             let Some(entry) = table.entries.remove(&key) else { return };
             let end = ProcessEnd {
                 last_state: entry.status.as_ref().map(|status| status.state),
+                container: entry.status.as_ref().and_then(|status| status.container.clone()),
                 guest_exit: entry.status.map_or(GuestExit::None, |status| status.guest_exit),
                 requested: entry.ending,
                 log_tail,

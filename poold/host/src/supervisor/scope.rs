@@ -85,6 +85,14 @@ fn reset_oom_score(pid: i32) -> io::Result<()> {
     children(pid).into_iter().try_for_each(reset_oom_score)
 }
 
+/// Makes the kernel kill a container's processes before any VM, since only containers can exceed their reservations.
+pub fn raise_oom_score(key: ProcessKey, pid: i32) {
+    if let Err(error) = fs::write(format!("/proc/{pid}/oom_score_adj"), "1000") {
+        tracing::warn!(process = %key, %error, "the OOM killer may choose a VM before this container");
+    }
+    children(pid).into_iter().for_each(|child| raise_oom_score(key, child));
+}
+
 /// Returns the daemon's systemd service name and control group, if it runs as a service.
 fn own_service() -> Option<(String, String)> {
     // Require systemd to be the parent: only a service's main process counts as the service, not a descendant such as a

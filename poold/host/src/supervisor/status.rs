@@ -2,7 +2,12 @@
 //!
 //! The process may be of another release. An unrecognized string becomes `Unknown`, and the process is left alone.
 
-use pool_state::{command::LastSequence, reconcile::ObservedMemory, state::StoredDisk};
+use pool_state::{
+    command::LastSequence,
+    reconcile::ObservedMemory,
+    state::{ContainerStatus, StoredDisk},
+};
+use poold_core::convert::container_status;
 use proto::{
     ByteCount, CertificateFingerprint, GuestExit, MacAddress, MigrationId, MigrationPart, ProcessState,
     Sequence, VolumeId,
@@ -50,6 +55,8 @@ pub struct ProcessStatus {
     pub nic_macs: Vec<MacAddress>,
     /// Current size of the guest's memory.
     pub memory: ByteCount,
+    /// The last report of a container's agent.
+    pub container: Option<ContainerStatus>,
 }
 
 /// A process's status in a migration.
@@ -78,6 +85,7 @@ impl From<MachineStatus> for ProcessStatus {
             migration: message.migration.and_then(MigrationStatus::of_message),
             volumes: message.volumes,
             nbd: message.nbd,
+            container: message.container.and_then(container_status::parse),
             nics: message.nics,
             full: message.full_volumes.into_iter().map(VolumeId).collect(),
             memory: ByteCount(message.memory_bytes),

@@ -15,6 +15,7 @@ mod system;
 
 pub use aggregate::Aggregate;
 pub use store::Point;
+pub(crate) use system::meminfo_bytes;
 pub use system::{Traffic, traffic};
 
 use crate::network::tap_name;

@@ -30,11 +30,15 @@ fn busy(stat: &str) -> (Duration, u32) {
 }
 
 fn memory_in_use(meminfo: &str) -> u64 {
-    let of = |name: &str| {
-        let line = meminfo.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
-        line.and_then(|line| line.split_whitespace().next()?.parse::<u64>().ok()).unwrap_or(0)
-    };
-    of("MemTotal").saturating_sub(of("MemAvailable")).saturating_mul(1024)
+    meminfo_bytes(meminfo, "MemTotal").saturating_sub(meminfo_bytes(meminfo, "MemAvailable"))
+}
+
+/// Returns a field of `/proc/meminfo`, or 0 if it is missing.
+pub(crate) fn meminfo_bytes(meminfo: &str, name: &str) -> u64 {
+    let line = meminfo.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
+    line.and_then(|line| line.split_whitespace().next()?.parse::<u64>().ok())
+        .unwrap_or(0)
+        .saturating_mul(1024)
 }
 
 /// Traffic counters of a tap device, from the guest's point of view.

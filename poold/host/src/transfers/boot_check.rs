@@ -77,7 +77,8 @@ impl VolumeTransfers {
     ) -> Result<(), Status> {
         let has_booted = vm.placement.is_some() || vm.is_stored();
         // Inspect only single-disk VMs: with several disks, `/boot` may not be on the first.
-        let only = vm.spec.volumes().next().filter(|_| vm.spec.disks.len() == 1);
+        let only =
+            vm.spec.volumes().next().filter(|_| vm.spec.disks.len() == 1 && vm.spec.container.is_none());
         let Some(disk) =
             only.filter(|_| !has_booted && template.spec.kernel.is_none() && template.spec.pc.is_none())
         else {
@@ -147,7 +148,7 @@ mod tests {
         };
         let template = |kernel| {
             let spec = VmSpec { kernel, ..VmSpec::default() };
-            NewTemplate { name: "golden".into(), user: String::new(), spec, source: None }
+            NewTemplate { name: "golden".into(), user: String::new(), spec, source: None, automatic: false }
         };
         let refused = check_boots(&template(None), &boot).unwrap_err();
         assert_eq!(

@@ -223,7 +223,7 @@ pub fn new_template(
     let v1::NewTemplate { name, user, spec } = named;
     let user = guest::user(user)?;
     let spec = spec::with_changes(state, present, spec.unwrap_or_default())?;
-    Ok(NewTemplate { name, user, spec: state.with_storable_cpu_level(spec), source: None })
+    Ok(NewTemplate { name, user, spec: state.with_storable_cpu_level(spec), source: None, automatic: false })
 }
 
 /// The result of importing a volume or template.

@@ -5,6 +5,7 @@
 
 use super::{
     attach::{attachments, disks_of, machine_config, nics_of},
+    container,
     error::ActionError,
     files::{ImageFiles, remove_ejected},
     observe,
@@ -15,7 +16,7 @@ use crate::{
     network::Networks,
     supervisor::{
         CachedMemory, Inherited, Machine, MachineError, MemoryCache, ProcessKey, StopMode, Subject,
-        Supervisor, kept_budget, qemu_ability::QemuPrograms,
+        Supervisor, kept_budget, qemu_ability::QemuPrograms, raise_oom_score,
     },
 };
 use pool_state::{
@@ -248,9 +249,16 @@ impl Executor {
             return Ok(());
         }
         let files = files.give(key, self.supervisor.directory(key)).await?;
-        let config: MachineConfig =
+        let mut config: MachineConfig =
             machine_config(&self.context, state, workload, key.epoch, &files, &self.networks.defaults());
+        if let Some(vm) = workload.vm() {
+            container::complete(state, vm, &files, &mut config);
+        }
+        let is_container = config.container.is_some();
         self.record_status(key, machine.configure(config).await)?;
+        if let Some(process) = self.supervisor.process(key).filter(|_| is_container) {
+            raise_oom_score(key, process.pid);
+        }
         self.remember(key, VolumesDigest::of(state, &workload.volumes()));
         Ok(())
     }
@@ -290,7 +298,8 @@ impl Executor {
         if self.memory_cache.is_empty() {
             return;
         }
-        let host = state.hosts.get(&self.context.host);
+        let host =
+            state.hosts.get(&self.context.host).filter(|host| !state.low_memory_hosts.contains(&host.id));
         let budget =
             host.map(|host| kept_budget(host.vm_memory, state.free_memory(host))).unwrap_or_default();
         self.memory_cache.trim(budget, |vm| state.vms.contains(&vm));

@@ -5,7 +5,10 @@ use crate::{
     images::{ImageError, ImageStore},
     supervisor::{ProcessKey, launch},
 };
-use pool_state::{PoolState, spec::VmSpec};
+use pool_state::{
+    PoolState,
+    spec::{GuestImages, VmSpec},
+};
 use proto::ImageId;
 use std::{
     collections::{BTreeMap, btree_map::Entry},
@@ -25,9 +28,10 @@ fn file_name(image: ImageId) -> String {
 pub struct ImageFiles(BTreeMap<ImageId, PathBuf>);
 
 impl ImageFiles {
-    /// Finds the images that a VM needs to boot. All except CDs are verified against their digests.
+    /// Finds the images that a VM needs to boot. All except CDs and guest files are verified against their digests.
     pub async fn for_boot(store: &ImageStore, state: &PoolState, spec: &VmSpec) -> Result<Self, ActionError> {
         let mut files = Self::of_cdroms(store, state, spec)?;
+        files.add_unverified(store, state, spec.guest().into_iter().flat_map(GuestImages::all))?;
         for image in spec.images() {
             if let Entry::Vacant(file) = files.0.entry(image) {
                 file.insert(store.verify(state.image(image)?.blake3).await?);
@@ -36,26 +40,40 @@ impl ImageFiles {
         Ok(files)
     }
 
-    /// Finds the images that a VM needs after a migration or a suspend. The built-in machine needs none.
+    /// Finds the images that a VM needs after a migration or a suspend.
     pub async fn for_restore(
         store: &ImageStore,
         state: &PoolState,
         spec: &VmSpec,
     ) -> Result<Self, ActionError> {
-        if spec.pc.is_some() { Self::for_boot(store, state, spec).await } else { Ok(Self::default()) }
+        if spec.resumes_with_images() {
+            Self::for_boot(store, state, spec).await
+        } else {
+            Ok(Self::default())
+        }
     }
 
     /// Finds a VM's CDs. They were verified when the host stored them; hashing gigabytes again would delay each start.
     pub fn of_cdroms(store: &ImageStore, state: &PoolState, spec: &VmSpec) -> Result<Self, ActionError> {
         let mut files = Self::default();
-        for image in spec.pc.iter().flat_map(|pc| pc.media()) {
+        files.add_unverified(store, state, spec.pc.iter().flat_map(|pc| pc.media()))?;
+        Ok(files)
+    }
+
+    fn add_unverified(
+        &mut self,
+        store: &ImageStore,
+        state: &PoolState,
+        images: impl Iterator<Item = ImageId>,
+    ) -> Result<(), ActionError> {
+        for image in images {
             let digest = state.image(image)?.blake3;
             if !store.contains(digest) {
                 return Err(ImageError::Missing { digest }.into());
             }
-            files.0.insert(image, store.path(digest));
+            self.0.insert(image, store.path(digest));
         }
-        Ok(files)
+        Ok(())
     }
 
     /// Links the images into a process's directory, and returns their paths there.

@@ -12,7 +12,7 @@
 //! - [`schedule`]: allows one action per process at a time, with back-off after failures.
 //! - [`execute`]: executes an action; [`migrations`] has the steps of a migration, [`suspend`] those of a suspend, and
 //!   [`volume_work`] the operations of volume owners.
-//! - [`attach`]: builds a process's configuration and volume attachments.
+//! - [`attach`]: builds a process's configuration and volume attachments; [`container`] adds a container's settings.
 //! - [`files`]: gives a process its VM's images.
 //! - [`follow`]: streams migration status, so that no step during the downtime waits for a poll.
 //!
@@ -21,6 +21,7 @@
 //! than the existing processes, since the first pass waits for a linearizable read.
 
 mod attach;
+mod container;
 mod error;
 mod execute;
 mod files;

@@ -49,14 +49,15 @@ pub fn present(process: &ProcessView, volumes: Option<VolumesDigest>, own: IpAdd
         nics: status.nic_macs.clone(),
         memory: status.memory,
         devices: None,
+        container: status.container.clone(),
     }
 }
 
 /// Describes a process that has exited.
 pub fn gone(key: ProcessKey, end: &ProcessEnd) -> ObservedProcess {
     let (guest_exit, error) = (end.guest_exit, end.describe());
-    let went_with_host = end.went_with_host;
-    ObservedProcess { guest_exit, error, went_with_host, ..ObservedProcess::new(key, None) }
+    let (went_with_host, container) = (end.went_with_host, end.container.clone());
+    ObservedProcess { guest_exit, error, went_with_host, container, ..ObservedProcess::new(key, None) }
 }
 
 /// Extracts the scrub status from a volume owner's status.

@@ -1,8 +1,8 @@
 //! Routes each family of commands to the module that defines its handlers, required features and audit actions.
 
 use super::{
-    Applied, Change, admin, audit::Action, backup, host, metadata, migration, network, placement, template,
-    vm, volume,
+    Applied, Change, admin, audit::Action, backup, container, host, metadata, migration, network, placement,
+    template, vm, volume,
 };
 use crate::{
     command::{AlertCommand, Command, ImageCommand, PoolCommand},
@@ -37,6 +37,7 @@ impl Change<'_> {
             Command::Template(command) => self.dispatch_template(command),
             Command::Notification(command) => self.dispatch_notification(command),
             Command::Alert(AlertCommand::SetAlerts { alerts }) => self.set_alerts(alerts),
+            Command::Container(command) => self.dispatch_container(command),
             Command::Backup(command) => self.dispatch_backup(command),
             Command::Metadata(command) => self.dispatch_metadata(command),
         }
@@ -54,6 +55,7 @@ impl Command {
             Self::Govern(command) => admin::commands::governance_feature(command),
             Self::Notification(_) => Feature::Notifications,
             Self::Alert(_) => Feature::Alerts,
+            Self::Container(_) => Feature::Containers,
             Self::Backup(_) => Feature::Backups,
             Self::Metadata(_) => Feature::Labels,
             Self::Host(command) => host::commands::host_feature(command),
@@ -82,6 +84,7 @@ impl PoolState {
             Command::Govern(command) => admin::commands::describe_governance(self, command),
             Command::Notification(command) => admin::notifications::describe(command),
             Command::Alert(_) => None,
+            Command::Container(command) => container::commands::describe(self, command),
             Command::Backup(command) => backup::commands::describe_backup(self, command),
             Command::Host(command) => host::commands::describe_host(self, command),
             Command::Disk(_) => None,

@@ -6,8 +6,8 @@
 //! entry is accepted, so a rejection never leaves a partial change.
 //!
 //! Each subject has a directory, whose `commands` module lists its handlers, features and audit actions: `vm`,
-//! `placement`, `migration`, `volume`, `host`, `network`, `template`, `backup` and `admin`. The following modules serve all
-//! subjects:
+//! `placement`, `migration`, `volume`, `host`, `network`, `template`, `container`, `backup` and `admin`. The following
+//! modules serve all subjects:
 //!
 //! - `dispatch` routes each family of commands to its subject.
 //! - `ownership` changes placements and epochs, which always change together.
@@ -19,6 +19,7 @@
 mod admin;
 mod audit;
 pub(crate) mod backup;
+mod container;
 mod dispatch;
 mod host;
 mod metadata;
@@ -116,7 +117,9 @@ impl PoolState {
             ordinal: 0,
         };
         let grant = change.prepare_grant(&entry.command)?;
+        let volumes = change.state.volumes.clone();
         let outcome = change.dispatch_with_metadata(&entry.principal, &entry.command)?;
+        change.track_empty_volumes(&volumes);
         if let Some(grant) = grant {
             change.record_grant(grant);
         }

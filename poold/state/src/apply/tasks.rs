@@ -111,7 +111,13 @@ impl Change<'_> {
             (TaskKind::VmMigrate { migration }, _) => {
                 self.cancel_migration(migration)?;
             }
-            (TaskKind::TemplateCreate | TaskKind::TemplateCopy | TaskKind::VmCreate, None) => {
+            (
+                TaskKind::TemplateCreate
+                | TaskKind::TemplateCopy
+                | TaskKind::VmCreate
+                | TaskKind::ContainerUpdate,
+                None,
+            ) => {
                 self.abort_provisioning(id, TaskState::Cancelled)?;
             }
             (TaskKind::VmStart | TaskKind::VmCreate, Some(vm)) => {
@@ -147,6 +153,7 @@ impl Change<'_> {
                 | TaskKind::VmSuspend
                 | TaskKind::VmStart
                 | TaskKind::VmReboot
+                | TaskKind::ContainerUpdate
                 | TaskKind::TemplateCreate
                 | TaskKind::TemplateCopy
                 | TaskKind::VolumeClose { .. }
@@ -192,6 +199,9 @@ impl Change<'_> {
             .state
             .wording("it was not over in time; the pool goes on trying", "timed out; the pool keeps trying");
         match kind {
+            TaskKind::ContainerUpdate if self.state.provisionings.contains(&id) => {
+                self.abort_provisioning(id, late("timed out; the container is unchanged"))?;
+            }
             TaskKind::TemplateCreate | TaskKind::TemplateCopy | TaskKind::VmCreate
                 if self.state.provisionings.contains(&id) =>
             {
@@ -206,6 +216,7 @@ impl Change<'_> {
             TaskKind::VmStart
             | TaskKind::VmStop
             | TaskKind::VmReboot
+            | TaskKind::ContainerUpdate
             | TaskKind::VmCreate
             | TaskKind::TemplateCopy
             | TaskKind::TemplateCreate => {

@@ -8,7 +8,7 @@ use crate::state::{
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use types::{
-    BackupPlanId, BackupTargetId, HostId, TaskId, VmId,
+    BackupPlanId, BackupTargetId, HostId, TaskId, VmId, VolumeId,
     backup::{BackupContent, BackupId, Location, S3Credentials, SecretText},
     pc::DiskModel,
 };
@@ -115,6 +115,9 @@ pub struct RestoredVm {
     pub seed_texts: Vec<SeedText>,
     /// The newest libtpms that may have written the TPM's state.
     pub libtpms: Option<LibtpmsRelease>,
+    /// A container's restored volumes that hold only zeros.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub empty_volumes: Vec<VolumeId>,
 }
 
 /// The settings of a [`BackupPlan`](crate::state::BackupPlan). They hold no instant, so that a retry is the same command.

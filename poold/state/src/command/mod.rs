@@ -10,6 +10,7 @@
 mod alerts;
 mod backups;
 mod clusters;
+mod containers;
 mod disks;
 mod govern;
 mod groups;
@@ -30,6 +31,7 @@ mod volumes;
 pub use alerts::AlertCommand;
 pub use backups::{BackupCommand, FoundRepository, NewTarget, PlanSettings, RestoredVm};
 pub use clusters::ClusterCommand;
+pub use containers::{ContainerCommand, UpdateContainer};
 pub use disks::{DiskCommand, DiskServes};
 pub use govern::{Govern, NewCa, PoolChange};
 pub use groups::{ChangeGroup, CreateGroup, GroupCommand, SetGroup};
@@ -106,6 +108,8 @@ families! {
     Backup(BackupCommand),
     /// Labels, descriptions and protection.
     Metadata(MetadataCommand),
+    /// Commands for containers and secrets.
+    Container(ContainerCommand),
     /// Commands for notification channels and silences.
     Notification(NotificationCommand),
 }

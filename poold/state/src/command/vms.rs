@@ -2,7 +2,7 @@
 
 use crate::{
     form::is_default,
-    spec::{SeedChange, UserKeys, VmSpec},
+    spec::{SeedChange, SeedText, UserKeys, VmSpec},
     state::{DiskCloning, Position, StopMode, StoredDisk, TransferKey},
 };
 use serde::{Deserialize, Serialize};
@@ -269,6 +269,8 @@ pub enum VmCommand {
     OpenVmScreen { vm: VmId },
     /// Deletes a stopped VM and the disks that were created with it. Returns `Outcome::Vm`.
     DeleteVmWithDisks { vm: VmId },
+    /// Records in the audit log that a user runs a command or copies files in a container. Returns `Outcome::Vm`.
+    ExecInContainer { vm: VmId },
 }
 
 /// The VM or snapshot that a new VM is cloned from.
@@ -370,6 +372,9 @@ pub struct SetVm {
     /// New cloud-init settings, applied on top of the VM settings in `to`.
     #[serde(default, skip_serializing_if = "is_default")]
     pub seed: Option<SeedChange>,
+    /// The content of a container's new files.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub texts: Vec<SeedText>,
 }
 
 /// The reason why a VM's process ended without being restarted.

@@ -3,7 +3,10 @@
 use crate::{
     apply::{PlacementPurpose, unready_networks},
     limits::RESTART_STABLE_MS,
-    state::{Desired, GroupStrength, HaPolicy, HostState, NetworkFault, PoolState, StartCause, Vm},
+    state::{
+        ContainerHealth, ContainerPhase, Desired, GroupStrength, HaPolicy, HostState, NetworkFault,
+        PoolState, StartCause, Vm,
+    },
 };
 use std::cmp::Reverse;
 use types::HostId;
@@ -77,7 +80,24 @@ pub fn problem(state: &PoolState, vm: &Vm, now_ms: u64) -> Option<String> {
         .or_else(|| without_network(state, vm))
         .or_else(has_failed)
         .or_else(reboots)
+        .or_else(|| of_container(vm, now_ms))
         .or_else(waits)
+}
+
+/// Returns the problem of a running container: a crash loop, a failing health check, or a report of its agent.
+fn of_container(vm: &Vm, now_ms: u64) -> Option<String> {
+    vm.placement?;
+    let (status, name) = (&vm.container.status, &vm.name);
+    let is_recent = now_ms.saturating_sub(vm.container.restarted_ms) < RESTART_STABLE_MS;
+    if !status.problem.is_empty() {
+        Some(format!("its agent reports: {}", status.problem))
+    } else if status.phase == ContainerPhase::Restarting || (status.restarts > 1 && is_recent) {
+        let (exit, restarts) = (status.describe_exit(name), status.restarts);
+        Some(format!("{exit} (restarts: {restarts}); see `poolctl container logs {name}`"))
+    } else {
+        (status.health == Some(ContainerHealth::Unhealthy))
+            .then(|| "it is unhealthy: its health check fails".to_owned())
+    }
 }
 
 /// Returns the cause and remedy if a guest is paused because its disks are out of space.

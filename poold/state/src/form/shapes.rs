@@ -27,8 +27,8 @@ use crate::{
     },
 };
 use crate::{
-    command::NotificationCommand,
-    state::{ChannelTransport, MailSecurity, WebhookFormat},
+    command::{ContainerCommand, NotificationCommand},
+    state::{ChannelTransport, ContainerHealth, ContainerPhase, MailSecurity, WebhookFormat},
 };
 use serde::{Serialize, de::DeserializeOwned};
 use serde_reflection::{ContainerFormat, Format, FormatHolder as _, Registry, Samples, Tracer, TracerConfig};
@@ -36,7 +36,7 @@ use std::{
     any::type_name,
     net::{IpAddr, SocketAddr},
 };
-use types::{CpuLevel, CpuProfile, ListenAddress, MemoryPages, backup, pc};
+use types::{CpuLevel, CpuProfile, ListenAddress, MemoryPages, backup, container, pc};
 
 /// Collects the serialisation formats of a set of types, and any values that fail to round-trip.
 pub struct Shapes {
@@ -208,6 +208,10 @@ fn shared() -> Shapes {
         SnapshotPurpose,
         backup::BackupContent,
         backup::Location,
+        ContainerHealth,
+        ContainerPhase,
+        container::ContainerKind,
+        container::RestartPolicy,
     );
     shapes
 }
@@ -229,6 +233,7 @@ pub fn of_entries() -> Shapes {
         Creation,
         Labelled,
         BackupCommand,
+        ContainerCommand,
         PoolCommand,
         HostCommand,
         ImageCommand,

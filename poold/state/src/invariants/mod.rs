@@ -36,6 +36,9 @@ pub enum Violation {
     /// A q35 VM has a UUID, its images and, with UEFI or a TPM, its own firmware volume, which is not a disk.
     #[error("{vm} has incomplete q35 hardware")]
     IncompletePc { vm: VmId },
+    /// A container has its root disk, the disks of its mounts, its secrets and the pool's guest files.
+    #[error("{vm} is an incomplete container")]
+    IncompleteContainer { vm: VmId },
     /// A volume and the VM that it is attached to must refer to each other.
     #[error("{volume} and {vm} do not name each other")]
     AttachmentDiffers { vm: VmId, volume: VolumeId },
@@ -185,6 +188,7 @@ fn check_vm(state: &PoolState, vm: &Vm) -> Result<(), Violation> {
         return Err(Violation::SettingsOfNoMachine { vm: vm.id });
     }
     check_pc(state, vm)?;
+    check_container(state, vm)?;
     for disk in vm.attached() {
         let volume = state.volumes.get(&disk);
         let volume = volume.filter(|volume| volume.attached_to == Some(vm.id));
@@ -220,6 +224,20 @@ fn check_pc(state: &PoolState, vm: &Vm) -> Result<(), Violation> {
         }
     }
     Ok(())
+}
+
+fn check_container(state: &PoolState, vm: &Vm) -> Result<(), Violation> {
+    let Some(container) = &vm.spec.container else { return Ok(()) };
+    let has_parts = [&vm.spec, vm.running_spec()].into_iter().all(|spec| {
+        spec.check_container().is_ok()
+            && spec.root().is_some_and(|root| spec.mounts().all(|mount| mount.volume != root))
+            && spec.images().all(|image| state.images.contains(&image))
+    });
+    let is_complete = has_parts
+        && container.secrets.iter().all(|name| state.secrets.contains(name))
+        && state.guest.is_some_and(|package| container.guest == Some(package.images))
+        && vm.spec.root().is_some_and(|root| !vm.container.old_roots.contains_key(&root));
+    if is_complete { Ok(()) } else { Err(Violation::IncompleteContainer { vm: vm.id }) }
 }
 
 fn check_nics(state: &PoolState) -> Result<(), Violation> {
@@ -469,7 +487,7 @@ fn check_tasks(state: &PoolState) -> Result<(), Violation> {
                 state.vm_snapshots.get(&before).is_some_and(|before| before.revert.is_some())
             }
             TaskKind::TemplateCreate | TaskKind::TemplateCopy => state.provisionings.contains(&task.id),
-            TaskKind::VmCreate => {
+            TaskKind::VmCreate | TaskKind::ContainerUpdate => {
                 let vm = task.vm.and_then(|vm| state.vms.get(&vm));
                 let starts = vm.is_some_and(|vm| vm.task == Some(task.id) && vm.placement.is_some());
                 starts != state.provisionings.contains(&task.id)

@@ -51,7 +51,10 @@ impl Draft {
                     self.propose_repeatedly(Command::Vm(VmCommand::StepVmSnapshot { task }));
                     continue;
                 }
-                TaskKind::TemplateCreate | TaskKind::TemplateCopy | TaskKind::VmCreate => {
+                TaskKind::TemplateCreate
+                | TaskKind::TemplateCopy
+                | TaskKind::VmCreate
+                | TaskKind::ContainerUpdate => {
                     self.propose_repeatedly(Command::Template(TemplateCommand::StepProvisioning { task }));
                     continue;
                 }
@@ -169,14 +172,14 @@ impl Draft {
         }
     }
 
-    fn begin(&mut self, vm: VmId, source: HostId, target: HostId, cause: MigrationCause) {
+    pub(super) fn begin(&mut self, vm: VmId, source: HostId, target: HostId, cause: MigrationCause) {
         if self.state.exceeded_migration_limits(source, target).is_empty() {
             self.propose(Command::Migration(MigrationCommand::QueueMigration { vm, target, cause }));
         }
     }
 
     /// Returns whether a VM is running, is not migrating, and has had no recent failed migration.
-    fn may_migrate(&self, vm: &Vm) -> bool {
+    pub(super) fn may_migrate(&self, vm: &Vm) -> bool {
         let failed_lately = self.state.migrations.values().any(|migration| {
             let failed = migration.outcome == MigrationOutcome::Failed;
             let retry_ms = migration.ended_ms.map_or(0, |end| end.saturating_add(PLANNED_MOVE_RETRY_MS));

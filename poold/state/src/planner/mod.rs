@@ -7,6 +7,7 @@
 //! in-sync sets is deliberately left to each volume's owner, since only the owner knows what a replica has.
 
 mod backups;
+mod memory;
 mod migrations;
 mod replicas;
 mod snapshots;
@@ -54,6 +55,7 @@ pub fn plan(state: &PoolState, view: &LeaderView) -> Vec<Command> {
     draft.recover_vms(&view.suspects);
     draft.restart_cut_off_owners();
     draft.advance_tasks();
+    draft.relieve_low_memory();
     draft.drop_old_snapshots();
     draft.drop_template_disks();
     draft.copy_templates();

@@ -2,7 +2,9 @@
 
 use crate::{
     command::LastSequence,
-    state::{CertificateFingerprint, MigrationRecord, PoolState, ScrubCounts, StoredDisk, Vm},
+    state::{
+        CertificateFingerprint, ContainerStatus, MigrationRecord, PoolState, ScrubCounts, StoredDisk, Vm,
+    },
 };
 use types::{
     ByteCount, Epoch, GuestExit, MacAddress, MigrationId, ProcessKey, ProcessState, TaskId, VolumeId,
@@ -48,6 +50,8 @@ pub struct ObservedProcess {
     pub nics: Vec<MacAddress>,
     /// Digest of the last `SetDevices` request to the process; `None` if unknown, for example after a daemon restart.
     pub devices: Option<DevicesDigest>,
+    /// The last report of a container's agent.
+    pub container: Option<ContainerStatus>,
 }
 
 /// Progress of a process in saving or restoring guest memory.
@@ -210,6 +214,7 @@ impl ObservedProcess {
             nics: Vec::new(),
             memory: ByteCount(0),
             devices: None,
+            container: None,
         }
     }
 

@@ -73,6 +73,9 @@ impl HostReconciler<'_> {
             if self.state.has_feature(Feature::VmSnapshots) {
                 actions.extend(reports::stays_frozen(vm, process).map(HostAction::from));
             }
+            if vm.container.may_report(self.now_ms) {
+                actions.extend(reports::container(vm, process).map(HostAction::from));
+            }
             if self.state.has_feature(Feature::StartOrder) {
                 actions.extend(reports::answers(self.state, vm, process).map(HostAction::from));
             }

@@ -3,12 +3,12 @@
 
 use super::observed::ObservedProcess;
 use crate::{
-    command::{Command, RestartCause, ServiceEnd, StopReason, VmCommand, VolumeCommand},
+    command::{Command, ContainerCommand, RestartCause, ServiceEnd, StopReason, VmCommand, VolumeCommand},
     features::Feature,
-    state::{Desired, HaPolicy, PoolState, SeedUse, StopMode, Vm, Volume},
+    state::{ContainerPhase, Desired, HaPolicy, PoolState, SeedUse, StopMode, Vm, Volume},
     workload::{DesiredRunState, Workload, WorkloadKind},
 };
-use types::{GuestExit, ProcessState};
+use types::{GuestExit, ProcessState, container::RestartPolicy};
 
 /// Returns the command that tells the pool that a VM's or volume's process is running.
 pub(super) fn running(workload: &Workload<'_>, process: &ObservedProcess) -> Command {
@@ -33,7 +33,7 @@ pub(super) fn short_of_space(vm: &Vm, process: &ObservedProcess) -> Option<Comma
 
 /// Returns a report that the guest has read its seed disk, unless the state already records it.
 pub(super) fn seed_read(vm: &Vm, process: &ObservedProcess) -> Option<Command> {
-    let is_new = process.seed_read && vm.running_spec().seed.is_some() && vm.seed_use != SeedUse::Read;
+    let is_new = process.seed_read && vm.running_spec().has_cloud_init() && vm.seed_use != SeedUse::Read;
     is_new.then_some(Command::Vm(VmCommand::VmSeedRead { vm: vm.id, epoch: vm.epoch }))
 }
 
@@ -51,6 +51,31 @@ pub(super) fn answers(state: &PoolState, vm: &Vm, process: &ObservedProcess) -> 
     is_new.then_some(Command::Vm(VmCommand::GuestAgentResponded { vm: vm.id, epoch: vm.epoch }))
 }
 
+/// Returns the report of a container's status, if that has changed.
+pub(super) fn container(vm: &Vm, process: &ObservedProcess) -> Option<Command> {
+    let status =
+        process.container.clone().filter(|it| vm.spec.container.is_some() && *it != vm.container.status)?;
+    Some(ContainerCommand::ReportStatus { vm: vm.id, epoch: vm.epoch, status }.into())
+}
+
+/// Returns the report of a container's exit code, which precedes that of its VM's end and has no rate limit.
+fn container_exit(vm: &Vm, process: &ObservedProcess) -> Option<Command> {
+    let is_new = process.container.as_ref()?.phase == ContainerPhase::Exited
+        && vm.container.status.phase != ContainerPhase::Exited;
+    container(vm, process).filter(|_| is_new && vm.memory_to_load().is_none())
+}
+
+/// Returns whether a container's process has exited, and its restart policy leaves it so.
+fn has_finished(vm: &Vm) -> bool {
+    let status = &vm.container.status;
+    status.phase == ContainerPhase::Exited
+        && match vm.running_spec().container.as_ref().map(|it| it.restart) {
+            Some(RestartPolicy::No) => true,
+            Some(RestartPolicy::OnFailure) => status.exit_code == Some(0),
+            Some(RestartPolicy::Always) | None => false,
+        }
+}
+
 /// Returns the report that a workload's process has ended. `process` is `None` if even its directory is gone.
 pub(super) fn ended(
     state: &PoolState,
@@ -58,7 +83,9 @@ pub(super) fn ended(
     process: Option<&ObservedProcess>,
 ) -> Command {
     match workload.kind {
-        WorkloadKind::Vm(vm) => vm_ended(state, workload, vm, process),
+        WorkloadKind::Vm(vm) => process
+            .and_then(|process| container_exit(vm, process))
+            .unwrap_or_else(|| vm_ended(state, workload, vm, process)),
         WorkloadKind::Volume(volume, _) => volume_ended(workload.wanted, volume, process),
     }
 }
@@ -119,6 +146,9 @@ fn vm_ended(
     // If a reboot was requested, restart the VM regardless of how its process exited.
     if vm.reboot.is_some() {
         return restart(vm, RestartCause::Requested);
+    }
+    if has_finished(vm) && process.is_none_or(|process| process.guest_exit != GuestExit::Reboot) {
+        return stopped(vm, StopReason::Poweroff);
     }
     let restarts = vm.ha() == HaPolicy::Restart;
     let died = match restarts {

@@ -6,6 +6,7 @@
 
 mod backups;
 mod cluster;
+mod container;
 mod disks;
 mod govern;
 mod guidance;
@@ -23,6 +24,7 @@ mod words;
 
 pub use backups::BackupRejection;
 pub use cluster::ClusterRejection;
+pub use container::{ContainerRejection, require_setting};
 pub use disks::DiskRejection;
 pub use govern::GovernRejection;
 pub use guidance::RejectionClass;
@@ -418,4 +420,7 @@ pub enum Rejection {
     /// A rejection concerning labels, protection or a scope.
     #[error(transparent)]
     Metadata(#[from] MetadataRejection),
+    /// A rejection concerning containers or secrets.
+    #[error(transparent)]
+    Container(#[from] ContainerRejection),
 }

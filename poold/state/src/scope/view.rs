@@ -30,6 +30,7 @@ impl PoolState {
         let mut view = Self { unclaimed: Table::default(), ..self.clone() };
         view.tasks.retain(|task| self.covers_task(scope, task));
         view.backup_repositories.retain(|it| covers(scope, self.repository_owner(it)));
+        view.secrets.retain(|it| covers(scope, &it.labels));
         view.alerts.retain(|it| self.named_owner(&it.object).is_some_and(|labels| covers(scope, labels)));
         view.migrations.retain(|it| view.tasks.contains(&it.task));
         hide(&mut view.vms, |it| has_vm(&it.id), |it| &mut it.name);

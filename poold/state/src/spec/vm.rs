@@ -4,7 +4,7 @@
 //! and entries of a pool at an older level don't contain it. [`check`](VmSpec::check), [`level`](VmSpec::level) and
 //! [`changes`](VmSpec::changes) destructure every field and don't compile until they handle the new one.
 
-use super::{GuestSeed, PcSpec, PciBus};
+use super::{ContainerSpec, GuestImages, GuestSeed, PcSpec, PciBus};
 use crate::{
     form::is_default,
     limits::{
@@ -82,6 +82,9 @@ pub struct VmSpec {
     /// The hardware of QEMU's q35 machine; `None` selects the built-in machine.
     #[serde(default, skip_serializing_if = "is_default")]
     pub pc: Option<Box<PcSpec>>,
+    /// Set if the VM is a container.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub container: Option<Box<ContainerSpec>>,
 }
 
 /// A VM's disk. Serialised as just the volume ID while that is its only field.
@@ -177,6 +180,10 @@ pub enum Setting {
     Machine,
     /// A field of [`PcSpec`], by name.
     Pc(&'static str),
+    /// A container's image and settings, [`VmSpec::container`].
+    Container,
+    /// A container's kernel and agent, [`ContainerSpec::guest`].
+    GuestKernel,
 }
 
 /// The time at which a change to a VM setting takes effect.
@@ -216,6 +223,8 @@ impl Setting {
             Self::MemoryMax => "memory_max_bytes",
             Self::Machine => "machine",
             Self::Pc(name) => name,
+            Self::Container => "container",
+            Self::GuestKernel => "guest_kernel",
         }
     }
 
@@ -280,6 +289,7 @@ impl Default for VmSpec {
             pci: None,
             memory_max: None,
             pc: None,
+            container: None,
         }
     }
 }
@@ -313,10 +323,14 @@ impl VmSpec {
         self.pc.as_ref()?.firmware_volume
     }
 
-    /// Returns the images that the VM needs: kernel, initrd, firmware and CDs.
+    /// Returns the images that the VM needs: kernel, initrd, firmware, CDs and a container's guest files.
     pub fn images(&self) -> impl Iterator<Item = ImageId> {
         let of_pc = self.pc.iter().flat_map(|pc| pc.firmware_image.into_iter().chain(pc.media()));
-        self.kernel.into_iter().chain(self.initrd).chain(of_pc)
+        self.kernel
+            .into_iter()
+            .chain(self.initrd)
+            .chain(of_pc)
+            .chain(self.guest().into_iter().flat_map(GuestImages::all))
     }
 
     /// Returns whether the VM has a kernel, disk, CD or network to boot from.
@@ -399,6 +413,7 @@ impl VmSpec {
             pci,
             memory_max,
             pc,
+            container: _,
         } = self;
         check_range(Field::Vcpus, u64::from(*vcpus), 1, VCPUS_MAX.into())?;
         check_range(Field::Memory, memory.0, VM_MEMORY_BYTES_MIN, VM_MEMORY_BYTES_MAX)?;
@@ -435,6 +450,7 @@ impl VmSpec {
             pci.as_ref().ok_or(PcRejection::WithoutPci)?;
             pc.check()?;
         }
+        self.check_container()?;
         seed.as_ref().map_or(Ok(()), |seed| seed.check())
     }
 
@@ -464,12 +480,17 @@ impl VmSpec {
             pci,
             memory_max,
             pc,
+            container,
         } = self;
         let of_profile = cpu_profile.and_then(level_of).max(cpu_level.map(|_| 6));
         let is_new = hostname.is_some() || seed.is_some() || stop_timeout_s.is_some() || *no_freeze;
         let is_new = is_new || pci.is_some() || memory_max.is_some();
         let of_seed = seed.as_ref().is_some_and(|seed| seed.has_changes()).then_some(6);
-        is_new.then_some(5).max(of_profile).max(of_seed).max(pc.as_ref().map(|_| 6))
+        is_new
+            .then_some(5)
+            .max(of_profile)
+            .max(of_seed)
+            .max((pc.is_some() || container.is_some()).then_some(6))
     }
 
     /// Returns the settings that differ in `to`, each with the time at which the change takes effect.
@@ -496,10 +517,13 @@ impl VmSpec {
             pci,
             memory_max,
             pc,
+            container,
         } = self;
         // Enabling HA takes effect only at the next boot: a VM that was started without a lease might keep running on a
         // host that the pool considers down.
         let of_ha = if to.ha == HaPolicy::Restart { TakesEffect::NextBoot } else { TakesEffect::Now };
+        let containers = container.as_deref().zip(to.container.as_deref());
+        let is_other_container = containers.is_some_and(|(old, new)| !old.has_settings_of(new));
         let all = [
             (*vcpus != to.vcpus, Setting::Vcpus, TakesEffect::NextBoot),
             (*memory != to.memory, Setting::Memory, TakesEffect::NextBoot),
@@ -521,6 +545,8 @@ impl VmSpec {
             (pci.is_some() != to.pci.is_some(), Setting::Bus, TakesEffect::NextBoot),
             (*memory_max != to.memory_max, Setting::MemoryMax, TakesEffect::NextBoot),
             (pc.is_some() != to.pc.is_some(), Setting::Machine, TakesEffect::NextBoot),
+            (is_other_container, Setting::Container, TakesEffect::NextBoot),
+            (self.guest() != to.guest(), Setting::GuestKernel, TakesEffect::NextBoot),
         ];
         let common =
             all.into_iter().filter(|(differs, ..)| *differs).map(|(_, setting, when)| (setting, when));

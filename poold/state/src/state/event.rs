@@ -102,6 +102,8 @@ pub enum EventKind {
     Alert,
     /// A backup target or plan changed, or a backup was saved, skipped or retried.
     Backup,
+    /// A host's memory is nearly used up.
+    HostLowMemory,
 }
 
 impl EventKind {
@@ -136,6 +138,7 @@ impl EventKind {
             Self::Migration => "migration.phase",
             Self::Task => "task.ended",
             Self::HostMaintenanceChanged => "host.duty",
+            Self::HostLowMemory => "host.low-memory",
             Self::Group => "group.changed",
             Self::Cluster => "cluster.changed",
             Self::Network => "network.changed",

@@ -6,6 +6,7 @@
 
 pub mod admin;
 pub mod backup;
+mod container;
 pub mod damage;
 pub mod event;
 pub mod host;
@@ -39,6 +40,10 @@ pub use backup::job::{
 pub use backup::plan::{BackupPlan, Retention, Schedule, Selection};
 pub use backup::repository::{BackedUpDisk, BackupBase, BackupRepository, BackupSource, RepositoryKey};
 pub use backup::target::BackupTarget;
+pub use container::{
+    ContainerHealth, ContainerPhase, ContainerRecord, ContainerSecret, ContainerStatus, ContainerUndo,
+    ContainerUpdate, GuestAge, GuestPackage, SnapshotContainer,
+};
 pub use damage::Damage;
 pub use event::{Event, EventKind, EventLog};
 pub use host::disk::{DiskProblem, HostDisk, Store};
@@ -141,10 +146,19 @@ pub struct PoolState {
     /// Provisioning in progress, keyed by task: new templates, and new VMs created from a template.
     #[serde(rename = "makings", default, skip_serializing_if = "is_default")]
     pub provisionings: Table<TaskId, Provisioning>,
-    /// Cloud-init texts, deduplicated by content hash.
+    /// Cloud-init texts and the files of containers, deduplicated by content hash.
     #[serde(default, skip_serializing_if = "is_default", with = "table::pairs")]
     pub seed_texts: Table<ContentHash, SeedText>,
     pub images: Table<ImageId, Image>,
+    /// The guest files that containers get at their next boot.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub guest: Option<GuestPackage>,
+    /// Secrets for containers, by name.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub secrets: Table<String, ContainerSecret>,
+    /// The hosts whose memory is nearly used up. Containers can use more than they reserve.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub low_memory_hosts: BTreeSet<HostId>,
     #[serde(default, skip_serializing_if = "is_default")]
     pub backup_targets: Table<BackupTargetId, BackupTarget>,
     #[serde(default, skip_serializing_if = "is_default")]

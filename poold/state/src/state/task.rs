@@ -116,6 +116,8 @@ pub enum TaskKind {
     },
     /// Works on a backup repository.
     Backup { kind: BackupTask },
+    /// Changes a container's image or settings, and restarts it.
+    ContainerUpdate,
 }
 
 /// The kinds of backup tasks, ordered by the importance of their failures.
@@ -214,6 +216,7 @@ impl TaskKind {
             Self::TemplateCopy => "template.copy",
             Self::TemplateCreate => "template.create",
             Self::VmCreate => "vm.create",
+            Self::ContainerUpdate => "container.update",
             Self::VmSnapshot { .. } => "vm.snapshot",
             Self::VmSuspend => "vm.suspend",
             Self::VmRevert { .. } => "vm.revert",

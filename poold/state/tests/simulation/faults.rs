@@ -185,7 +185,14 @@ impl World {
         } else {
             to.memory = ByteCount(self.rng.range(1, 4) << 30);
         }
-        Command::Vm(VmCommand::SetVm(Box::new(SetVm { vm, name: None, from, to, seed: None })))
+        Command::Vm(VmCommand::SetVm(Box::new(SetVm {
+            vm,
+            name: None,
+            from,
+            to,
+            seed: None,
+            texts: Vec::new(),
+        })))
     }
 
     /// Repairs all faults, cancels drains, restores and balances, uncordons all hosts, and lifts the recovery hold.

@@ -123,7 +123,9 @@ impl Change<'_> {
                 Granted::Backup(state.settings.ca_hash())
             }
             Command::Volume(VolumeCommand::ServeVolume { volume, .. }) => Granted::Nbd(*volume),
-            Command::Vm(VmCommand::ChangeVmLogin { vm }) => Granted::GuestLogin(*vm),
+            Command::Vm(VmCommand::ChangeVmLogin { vm } | VmCommand::ExecInContainer { vm }) => {
+                Granted::GuestLogin(*vm)
+            }
             _ => return Ok(None),
         };
         if let Some((_, Some(token))) = parse_principal(self.principal)

@@ -212,6 +212,7 @@ impl Change<'_> {
             spec.nics.iter().map(|nic| nic.ip.filter(|ip| self.state.is_address_free(nic, *ip))).collect();
         self.store_seed_texts(&vm.seed_texts)?;
         self.mark_own_disks(spec.volumes())?;
+        self.mark_empty(&vm.empty_volumes);
         self.create_vm(&CreateVm { name, spec })?;
         self.prune_seed_texts();
         self.vm_mut(id)?.libtpms = vm.libtpms;

@@ -5,8 +5,8 @@
 
 use crate::{
     command::{
-        CloneSource, Command, ImageCommand, MetadataCommand, MigrationCommand, PoolCommand, TemplateCommand,
-        VmCommand,
+        CloneSource, Command, ContainerCommand, ImageCommand, MetadataCommand, MigrationCommand, PoolCommand,
+        TemplateCommand, VmCommand,
     },
     rejection::{MetadataRejection, ObjectKind, Rejection},
     scope::covers,
@@ -17,7 +17,7 @@ use types::{
     labels::{Labels, format_pairs},
 };
 
-pub(super) fn outside(scope: &Labels, object: String) -> Rejection {
+pub(crate) fn outside(scope: &Labels, object: String) -> Rejection {
     MetadataRejection::OutsideScope { object, selector: format_pairs(scope) }.into()
 }
 
@@ -72,6 +72,17 @@ pub(super) fn check_command(state: &PoolState, scope: &Labels, command: &Command
                 disks.all(|disk| covers(scope, state.volume_owner(disk))),
                 format!("snapshot {}", state.vm_snapshot_name(*snapshot)),
             )
+        }
+        // The disks from before an update may have been given away as well.
+        Command::Container(ContainerCommand::Undo { vm }) => {
+            let vm = state.vm(*vm)?;
+            let disks = vm
+                .container
+                .undo
+                .iter()
+                .flat_map(|it| it.settings.mounts.iter().map(|it| it.volume).chain([it.root]));
+            let mut disks = disks.filter_map(|id| state.volumes.get(&id));
+            require(disks.all(|disk| covers(scope, state.volume_owner(disk))), format!("vm {}", vm.name))
         }
         Command::Image(ImageCommand::CreateImage { name, .. }) => {
             Err(outside(scope, format!("image {name}")))

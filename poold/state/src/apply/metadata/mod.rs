@@ -9,6 +9,9 @@ mod settings;
 #[cfg(test)]
 mod tests;
 
+pub(super) use access::outside;
+pub(super) use settings::check_metadata;
+
 use super::{Applied, Change, audit::Action};
 use crate::{
     command::{Command, MetadataCommand},

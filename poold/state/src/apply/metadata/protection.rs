@@ -1,7 +1,7 @@
 //! Rejects requests that would delete or revert a protected object. A VM's protection includes its disks.
 
 use crate::{
-    command::{BackupCommand, Command, TemplateCommand, VmCommand, VolumeCommand},
+    command::{BackupCommand, Command, ContainerCommand, TemplateCommand, VmCommand, VolumeCommand},
     rejection::{MetadataRejection, Rejection},
     state::{BackupWork, Labelled, PoolState},
 };
@@ -29,6 +29,14 @@ fn at_risk(state: &PoolState, command: &Command) -> Option<Vec<Labelled>> {
                 Some(snapshot.vm),
                 snapshot.disks.iter().map(|disk| disk.volume).filter(|it| attached.contains(it)).collect(),
             )
+        }
+        Command::Container(ContainerCommand::Update(update)) if update.image.is_some() => {
+            (Some(update.vm), vec![state.vms.get(&update.vm)?.spec.root()?])
+        }
+        Command::Container(ContainerCommand::Undo { vm }) => {
+            let vm = state.vms.get(vm)?;
+            let earlier = vm.container.undo.as_ref()?.root;
+            (Some(vm.id), vec![vm.spec.root().filter(|root| *root != earlier)?])
         }
         Command::Volume(VolumeCommand::DeleteVolume { volume }) => (None, vec![*volume]),
         Command::Volume(VolumeCommand::RevertVolume { snapshot }) => {

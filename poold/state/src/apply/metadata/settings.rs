@@ -13,7 +13,7 @@ use types::{
     labels::{Labels, check_description, check_labels},
 };
 
-pub(super) fn check_metadata(metadata: &Metadata, object: impl FnOnce() -> String) -> Result<(), Rejection> {
+pub(crate) fn check_metadata(metadata: &Metadata, object: impl FnOnce() -> String) -> Result<(), Rejection> {
     check_labels(&metadata.labels)
         .and_then(|()| check_description(&metadata.description))
         .map_err(|error| MetadataRejection::Invalid { object: object(), problem: error.to_string() }.into())
@@ -90,7 +90,8 @@ impl Change<'_> {
         let (vm, access_keys) = (self.state.vm(id)?, self.state.settings.access_keys.clone());
         let of_snapshots = self.state.snapshots_of_vm(id).filter_map(|it| Some(it.memory.as_ref()?.volume));
         let memory: BTreeSet<_> = of_snapshots.chain(vm.memory_volume()).collect();
-        for volume in vm.attached().union(&memory) {
+        let disks: BTreeSet<_> = self.state.old_roots(vm).map(|root| root.id).chain(vm.attached()).collect();
+        for volume in disks.union(&memory) {
             let Some(volume) = self.state.volumes.get_mut(volume) else { continue };
             let (is_own, had) = (
                 volume.created_with == Some(id) || memory.contains(&volume.id),

@@ -84,6 +84,9 @@ impl Change<'_> {
             MigrationCause::Restore => {
                 vm.home == Some(target) && self.task_runs(TaskKind::HostRestore { host: target })
             }
+            MigrationCause::LowMemory => {
+                source.is_some_and(|host| self.state.low_memory_hosts.contains(&host.id))
+            }
             MigrationCause::Balance => self.task_runs(TaskKind::PoolBalance),
         }
     }
@@ -167,6 +170,7 @@ impl Change<'_> {
             | TaskKind::TemplateCopy
             | TaskKind::Backup { .. }
             | TaskKind::VmCreate
+            | TaskKind::ContainerUpdate
             | TaskKind::VolumeRewrite { .. } => false,
         };
         if !reached {

@@ -81,6 +81,7 @@ impl Change<'_> {
         }
         let (epoch, volumes) = (vm.epoch, vm.open_volumes().collect::<Vec<_>>());
         if let EpochStartKind::Cold(_) = beginning {
+            self.vm_mut(id)?.container.reset_for_boot();
             self.resolve_guest_cpu(id, host)?;
             self.resolve_machine_version(id)?;
         }

@@ -53,7 +53,7 @@ impl PoolState {
 
     /// Returns whether a volume is known never to have been written. After a pool recovery this is unknown, because the
     /// restored state may predate the volume's first owner.
-    pub(super) fn is_blank(&self, volume: &Volume) -> bool {
+    pub(crate) fn is_blank(&self, volume: &Volume) -> bool {
         let was_denied = |member: &IsrMember| *member == IsrMember::gone(member.store);
         self.has_feature(Feature::ProvedCopies)
             && volume.epoch_history.iter().all(|epoch| epoch.start_seq.is_none())

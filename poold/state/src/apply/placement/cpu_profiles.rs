@@ -270,8 +270,13 @@ mod tests {
         let change = pool.set_vm(vm, |spec| spec.cpu_level = Some(CpuLevel::V3));
         assert_eq!(pool.reject(change), "LEVEL_TOO_LOW");
         let spec = VmSpec { cpu_level: Some(CpuLevel::V3), ..pool.vm(vm).spec.clone() };
-        let template =
-            NewTemplate { name: "alma".into(), user: String::new(), spec: spec.clone(), source: None };
+        let template = NewTemplate {
+            name: "alma".into(),
+            user: String::new(),
+            spec: spec.clone(),
+            source: None,
+            automatic: false,
+        };
         assert_eq!(pool.state.check_new_template(&template).unwrap_err().reason_code(), "LEVEL_TOO_LOW");
         let stored = |pool: &Pool| {
             let stored = pool.state.with_storable_cpu_level(spec.clone());

@@ -19,7 +19,9 @@ impl Reserved {
     #[must_use]
     pub fn by(spec: &VmSpec) -> Self {
         let huge_memory = if spec.pages.is_huge() { spec.memory } else { ByteCount(0) };
-        Self { memory: spec.memory, huge_memory, vcpus: spec.vcpus.into() }
+        let memory =
+            spec.container.as_ref().map_or(spec.memory, |it| it.reserved(spec.memory).max(huge_memory));
+        Self { memory, huge_memory, vcpus: spec.vcpus.into() }
     }
 
     /// Returns a VM's reservation on its host: enough for both its running configuration and the one for its next boot.

@@ -70,6 +70,8 @@ pub struct Rank {
     broken: Reverse<usize>,
     /// Number of the VM's networks that are degraded on the host.
     degraded: Reverse<usize>,
+    /// Whether the host has memory left in fact, whatever is reserved.
+    has_memory: bool,
     /// Number of the VM's disks that have an in-sync replica on the host.
     pub local_disks: usize,
     /// Share of the host's memory or CPU, whichever is scarcer, that would remain free, in permille.
@@ -241,6 +243,7 @@ impl PoolState {
         Rank {
             broken: Reverse(self.broken_groups(vm, host.id, GroupStrength::Should).len()),
             degraded: Reverse(unready_networks(vm.running_spec(), host).count()),
+            has_memory: !self.low_memory_hosts.contains(&host.id),
             local_disks: self.local_disks(vm, host),
             headroom_permille: memory.min(cpu),
             free,

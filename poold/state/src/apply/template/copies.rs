@@ -10,16 +10,20 @@
 
 use crate::{
     apply::{Applied, Change, find_mut},
-    limits::{TEMPLATE_COPY_HOSTS, TEMPLATE_COPY_RETRY_MS},
+    limits::{CONTAINERS_PER_IMAGE_COPY, TEMPLATE_COPY_HOSTS, TEMPLATE_COPY_RETRY_MS},
     outcome::Outcome,
     rejection::{ObjectKind, Rejection, TemplateRejection},
     state::{
-        DiskProvisioning, EventKind, NewVm, PoolState, Product, Provisioning, TaskKind, Template,
-        TemplateCopy, TemplateVersion, Vm, Volume,
+        DiskProvisioning, EventKind, PoolState, Product, Provisioning, TaskKind, Template, TemplateCopy,
+        TemplateVersion, Volume,
     },
 };
-use std::{cmp::Reverse, collections::BTreeSet};
-use types::{HostId, SnapshotId, TemplateId, VmId};
+use std::{
+    cell::LazyCell,
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet},
+};
+use types::{HostId, SnapshotId, TemplateId};
 
 impl PoolState {
     /// Returns the templates whose newest version needs a copy on more hosts, each with that version's number.
@@ -29,13 +33,29 @@ impl PoolState {
             return Vec::new();
         }
         let wanted = self.template_copies_wanted();
+        let containers = LazyCell::new(|| self.containers_by_origin());
         let due = self.templates.values().map(|template| (template.id, template.newest()));
         let due = due.filter(|(_, version)| {
             // Count only intact copies of the template: those that still have all their volumes and snapshots.
             let whole = version.sets().filter(|disks| self.volumes_of(disks).is_some()).count();
-            whole < wanted && version.copy_not_before_ms <= now_ms
+            let is_popular = || {
+                let users: usize = version.sets().flatten().filter_map(|disk| containers.get(disk)).sum();
+                users >= whole * CONTAINERS_PER_IMAGE_COPY
+            };
+            whole < wanted
+                && version.copy_not_before_ms <= now_ms
+                && (version.spec.container.is_none() || is_popular())
         });
         due.map(|(id, version)| (id, version.number)).collect()
+    }
+
+    /// Counts the containers by the snapshot from which their root disks were cloned.
+    fn containers_by_origin(&self) -> BTreeMap<SnapshotId, usize> {
+        let mut counts = BTreeMap::new();
+        for origin in self.vms.values().filter_map(|vm| self.volumes.get(&vm.spec.root()?)?.origin) {
+            *counts.entry(origin).or_default() += 1;
+        }
+        counts
     }
 
     /// Returns the template versions that have more copies of their disks than the pool's size calls for. Hosts that
@@ -88,7 +108,7 @@ impl PoolState {
         &self,
         template: &Template,
         version: &TemplateVersion,
-        (id, new): (VmId, &NewVm),
+        host: impl FnOnce() -> Option<HostId>,
     ) -> Result<Vec<SnapshotId>, Rejection> {
         let (name_of, number) = (template.name.clone(), version.number);
         let whole: Vec<&[SnapshotId]> =
@@ -107,8 +127,7 @@ impl PoolState {
                 TemplateRejection::OutOfReach { template: name_of, version: number, hosts }.into()
             });
         };
-        // Find the host on which the new VM would be placed if the location of its disks were ignored.
-        let host = new.host.or_else(|| self.host_for(&Vm::unused(id, &new.name, new.spec.clone())).ok());
+        let host = host();
         let clones = |disks: &[SnapshotId]| {
             let is_clone = |volume: &&Volume| volume.origin.is_some_and(|origin| disks.contains(&origin));
             self.volumes.values().filter(is_clone).count()

@@ -63,15 +63,16 @@ impl Change<'_> {
             }
             return Err(Rejection::ImageInUse { image: name, vm: vm.name.clone() });
         }
-        // Unlike the built-in machine, QEMU needs a VM's images to resume it.
-        let needs =
-            |it: &&VmSnapshot| it.memory.as_ref().is_some_and(|it| it.spec.pc.is_some() && names(&it.spec));
+        let needs = |it: &&VmSnapshot| {
+            it.memory.as_ref().is_some_and(|it| it.spec.resumes_with_images() && names(&it.spec))
+        };
         if let Some(snapshot) = self.state.vm_snapshots.values().find(needs) {
             let snapshot = self.state.vm_snapshot_name(snapshot.id);
             return Err(PcRejection::ImageOfSnapshot { image: name, snapshot }.into());
         }
         self.check_image_unused_by_templates(id)?;
         self.state.images.remove(&id);
+        self.state.guest.take_if(|package| package.images.all().contains(&id));
         self.event(EventKind::Image, format!("image {name}"), "deleted".into());
         Ok(Outcome::Image(id))
     }

@@ -7,7 +7,7 @@ use crate::{
     },
     command::{CreateVm, TransferEnd},
     features::Feature,
-    limits::{LOGIN_BYTES_MAX, TEMPLATE_SOURCE_BYTES_MAX, TEMPLATES_MAX, VMS_MAX},
+    limits::{LOGIN_BYTES_MAX, TEMPLATE_SOURCE_BYTES_MAX, VMS_MAX},
     outcome::Outcome,
     rejection::{Field, ObjectKind, Rejection, TemplateRejection, VolumeRejection},
     spec::VmSpec,
@@ -41,13 +41,16 @@ impl PoolState {
     /// # Errors
     /// Fails if the name is invalid, a value is out of range, or the template limit is reached.
     pub fn check_new_template(&self, new: &NewTemplate) -> Result<(), Rejection> {
-        let NewTemplate { name, user, spec, source } = new;
+        let NewTemplate { name, user, spec, source, automatic } = new;
         self.check_feature(Feature::Templates)?;
         if spec.cpu_level.is_some() {
             self.check_feature(Feature::ConsistentCpus)?;
         }
         if spec.pc.is_some() {
             self.check_feature(Feature::Q35)?;
+        }
+        if spec.container.is_some() || *automatic {
+            self.check_feature(Feature::Containers)?;
         }
         let texts = source.iter().flat_map(|it| [&it.system, &it.entry, &it.checksum]);
         let source_bytes = texts.map(|text| text.len() as u64).sum();
@@ -57,7 +60,7 @@ impl PoolState {
             return Err(Rejection::BadName { name: name.clone() });
         }
         if !self.templates.values().any(|template| template.name == *name) {
-            check_object_limit(ObjectKind::Template, self.templates.len(), TEMPLATES_MAX)?;
+            check_object_limit(ObjectKind::Template, self.templates.len(), self.templates_max())?;
         }
         check_range(Field::Login, user.len() as u64, 0, LOGIN_BYTES_MAX)?;
         spec.check(self.disks_max(spec))
@@ -83,7 +86,7 @@ impl PoolState {
         let clones = self.clonings.values().map(|cloning| cloning.name.as_str());
         clones.chain(self.provisionings.values().filter_map(|provisioning| match &provisioning.product {
             Product::Vm(vm) => Some(vm.name.as_str()),
-            Product::Template(_) | Product::Copy(_) => None,
+            Product::Template(_) | Product::Copy(_) | Product::Update(_) => None,
         }))
     }
 }
@@ -114,14 +117,17 @@ impl Change<'_> {
         if vm.spec.disks.is_empty() {
             return Err(TemplateRejection::VmWithoutDisk { vm: name }.into());
         }
-        if !self.state.disks_are_quiescent(id, &vm.spec) {
+        // The image of a container is only its root disk.
+        let sources: Vec<_> =
+            vm.spec.root().map_or_else(|| vm.spec.disk_volumes().collect(), |root| vec![root]);
+        if sources.len() > 1 && !self.state.disks_are_quiescent(id, &vm.spec) {
             return Err(
                 VolumeRejection::DisksNotQuiescent { vm: name, disks: vm.spec.disks.len() as u64 }.into()
             );
         }
-        self.check_none_served(&vm.spec.disk_volumes().collect::<Vec<_>>())?;
+        self.check_none_served(&sources)?;
         let disk = |source| DiskProvisioning { source: Some(source), ..DiskProvisioning::default() };
-        let disks = vm.spec.disk_volumes().map(disk).collect();
+        let disks = sources.into_iter().map(disk).collect();
         let product = Product::Template(Box::new(template));
         Ok(Outcome::Task(self.begin_provisioning(TaskKind::TemplateCreate, product, disks)))
     }
@@ -130,14 +136,16 @@ impl Change<'_> {
     /// volume). The template's disks are added later, during provisioning.
     fn checked_template(&self, new: &NewTemplate) -> Result<NewTemplate, Rejection> {
         self.state.check_new_template(new)?;
-        let NewTemplate { name, user, spec, source } = new;
         let mut spec =
-            VmSpec { disks: Vec::new(), nics: Vec::new(), hostname: None, seed: None, ..spec.clone() };
+            VmSpec { disks: Vec::new(), nics: Vec::new(), hostname: None, seed: None, ..new.spec.clone() };
         if let Some(pc) = &mut spec.pc {
             (pc.uuid, pc.firmware_volume) = (None, None);
         }
-        let spec = self.checked_spec(VmId(self.index), &spec)?;
-        Ok(NewTemplate { name: name.clone(), user: user.clone(), spec, source: source.clone() })
+        let mut spec = self.checked_spec(VmId(self.index), &spec)?;
+        if let Some(container) = &mut spec.container {
+            (container.guest, container.secrets, container.files) = Default::default();
+        }
+        Ok(NewTemplate { spec, ..new.clone() })
     }
 
     /// Starts provisioning a VM from a template. Validates as much as possible first, so that a bad request fails
@@ -147,8 +155,12 @@ impl Change<'_> {
         let no_version = || TemplateRejection::NoVersion { template: template.name.clone(), version: number };
         let version = template.version(number).ok_or_else(no_version)?;
         let vm = VmId(self.index);
-        let origins = self.state.disks_for(template, version, (vm, new))?;
+        // Find the host on which the new VM would be placed if the location of its disks were ignored.
+        let host =
+            || new.host.or_else(|| self.state.host_for(&Vm::unused(vm, &new.name, new.spec.clone())).ok());
+        let origins = self.state.disks_for(template, version, host)?;
         let first = origins.first().and_then(|origin| self.state.snapshots.get(origin));
+        let new = &self.with_container_disks(new, first.map(|snapshot| snapshot.size).unwrap_or_default())?;
         if let Some((size, snapshot)) = new.disk_size.zip(first) {
             check_size(size)?;
             if size < snapshot.size {
@@ -160,7 +172,8 @@ impl Change<'_> {
         self.check_new_vm(new, origins.len())?;
         let disk = |origin| DiskProvisioning { origin: Some(origin), ..DiskProvisioning::default() };
         let product = Product::Vm(Box::new(new.clone()));
-        let empty = new.empty_disks.iter().copied().map(DiskProvisioning::of_size);
+        let sizes = new.empty_disks.iter().copied().chain(new.new_mounts.iter().map(|mount| mount.size));
+        let empty = sizes.map(DiskProvisioning::of_size);
         let disks = origins.into_iter().map(disk).chain(empty).collect();
         Ok(Outcome::Task(self.begin_provisioning(TaskKind::VmCreate, product, disks)))
     }
@@ -181,6 +194,7 @@ impl Change<'_> {
             then: AfterProvisioning::Stay,
             empty_disks: more.to_vec(),
             host: None,
+            new_mounts: Vec::new(),
         };
         self.check_new_vm(&new, usize::from(size.0 > 0))?;
         let mut disks = Vec::new();
@@ -205,7 +219,7 @@ impl Change<'_> {
             check_name(ObjectKind::Volume, &self.state.new_disk_name(&new.name, position), names)?;
         }
         new.empty_disks.iter().copied().try_for_each(check_size)?;
-        let disks = new_disks + new.empty_disks.len() + new.spec.disks.len();
+        let disks = new_disks + new.empty_disks.len() + new.spec.disks.len() + new.new_mounts.len();
         check_range(Field::Disks, disks as u64, 0, self.state.disks_max(&new.spec) as u64)?;
         let spec = self.checked_spec(vm, &new.spec)?;
         if let Some(pc) = &spec.pc {

@@ -6,7 +6,7 @@
 use crate::{
     apply::{Applied, Change, check_object_limit, find_mut},
     command::CreateVm,
-    limits::{PLANNED_WORK_MS, TEMPLATE_VERSIONS_MAX, TEMPLATES_MAX},
+    limits::{CONTAINER_KEEP_MS, PLANNED_WORK_MS, TEMPLATE_VERSIONS_MAX},
     outcome::Outcome,
     rejection::{ObjectKind, Rejection},
     spec::{DiskSpec, VmSpec},
@@ -70,7 +70,7 @@ impl PoolState {
             Some(_) => {}
         }
         match (product, disk.kept) {
-            (Product::Vm(_), _) => DiskStep::Done,
+            (Product::Vm(_) | Product::Update(_), _) => DiskStep::Done,
             (Product::Template(_) | Product::Copy(_), None) => DiskStep::SnapshotClone(volume),
             (Product::Template(_) | Product::Copy(_), Some(kept)) => match state(kept) {
                 Some(SnapshotState::Ready { .. }) => DiskStep::Done,
@@ -86,7 +86,8 @@ impl PoolState {
         {
             return Step::Abort("the template was deleted");
         }
-        let mut waits = false;
+        let mut waits =
+            matches!(&provisioning.product, Product::Update(update) if self.delays_update(update.vm));
         for (position, disk) in provisioning.disks.iter().enumerate() {
             match self.next_disk_step(disk, &provisioning.product) {
                 DiskStep::Done => {}
@@ -107,7 +108,15 @@ impl PoolState {
     }
 
     fn provisioned_disk_name(&self, provisioning: &Provisioning, position: usize) -> String {
+        if let Some(name) = provisioning.chosen_name(position) {
+            return name.clone();
+        }
         match &provisioning.product {
+            Product::Update(update) if provisioning.disks[position].empty.is_some() => self.new_disk_name(
+                &update.name,
+                position + update.to.mounts.len() + usize::from(update.root.is_some()),
+            ),
+            Product::Update(update) => self.new_disk_name(&update.name, 0),
             Product::Vm(vm) if provisioning.disks[position].empty.is_some() => {
                 self.new_disk_name(&vm.name, position + vm.spec.disks.len())
             }
@@ -135,6 +144,7 @@ impl Change<'_> {
         let object = match &product {
             Product::Template(template) => format!("template {}", template.name),
             Product::Vm(vm) => format!("vm {}", vm.name),
+            Product::Update(update) => format!("vm {}", update.name),
             Product::Copy(copy) => format!("template {}", copy.name),
         };
         // Size the task's deadline as three waits for a volume owner per disk, plus one VM start.
@@ -161,6 +171,7 @@ impl Change<'_> {
             Step::Finish => match &provisioning.product {
                 Product::Template(template) => self.finish_template(&provisioning, template),
                 Product::Vm(vm) => self.finish_vm(&provisioning, vm),
+                Product::Update(update) => self.finish_update(&provisioning, update),
                 Product::Copy(copy) => self.finish_copy(&provisioning, copy),
             },
         };
@@ -198,7 +209,9 @@ impl Change<'_> {
                     Product::Copy(copy) => {
                         self.copy_snapshot_avoiding(*origin, &name, &self.state.hosts_to_avoid(copy))?
                     }
-                    Product::Template(_) | Product::Vm(_) => self.clone_volume(*origin, &name)?,
+                    Product::Template(_) | Product::Vm(_) | Product::Update(_) => {
+                        self.clone_volume(*origin, &name)?
+                    }
                 };
                 let volume = VolumeId(begun(outcome)?);
                 if self.state.volume(self.state.snapshot(*origin)?.volume)?.replicas_explicit {
@@ -207,7 +220,7 @@ impl Change<'_> {
                 let template = match &provisioning.product {
                     Product::Template(template) => Some(&template.name),
                     Product::Copy(copy) => Some(&copy.name),
-                    Product::Vm(_) => None,
+                    Product::Vm(_) | Product::Update(_) => None,
                 };
                 if let Some(template) = template {
                     self.state.template_disks.insert(volume, template.clone());
@@ -243,25 +256,32 @@ impl Change<'_> {
         let present = self.state.templates.values().find(|template| template.name == new.name);
         let number = present.map_or(1, |template| template.newest().number + 1);
         let version = version(number);
+        let expires_ms = new.automatic.then(|| self.time_ms.saturating_add(CONTAINER_KEEP_MS));
         match present.map(|template| template.id) {
             Some(id) => {
                 let template = find_mut(&mut self.state.templates, &id, ObjectKind::Template)?;
                 // If the new version has no download source, an operator created it. Disable automatic updates then, so
                 // that the distributor's image doesn't replace it.
                 template.update_at_ms = template.update_at_ms.filter(|_| version.source.is_some());
+                template.expires_ms = template.expires_ms.and(expires_ms);
                 template.versions.push(version);
                 if template.versions.len() > TEMPLATE_VERSIONS_MAX {
                     template.versions.remove(0);
                 }
             }
             None => {
-                check_object_limit(ObjectKind::Template, self.state.templates.len(), TEMPLATES_MAX)?;
+                check_object_limit(
+                    ObjectKind::Template,
+                    self.state.templates.len(),
+                    self.state.templates_max(),
+                )?;
                 let (id, name) = (TemplateId(self.index), new.name.clone());
                 let template = Template {
                     id,
                     name,
                     versions: vec![version],
                     update_at_ms: None,
+                    expires_ms,
                     metadata: Default::default(),
                 };
                 self.state.templates.insert(id, template);
@@ -283,11 +303,14 @@ impl Change<'_> {
         if let (Some(size), Some(first)) = (new.disk_size, made.clone().next()) {
             self.resize_volume(first, size)?;
         }
-        self.mark_own_disks(made.clone())?;
-        let mut disks: Vec<DiskSpec> = made.map(DiskSpec::from).collect();
+        self.mark_own_disks(provisioning.own_volumes())?;
+        let mut made: Vec<VolumeId> = made.collect();
+        let mounted = made.split_off(made.len() - new.new_mounts.len());
+        let mut disks: Vec<DiskSpec> = made.into_iter().map(DiskSpec::from).collect();
         let first_empty = disks.len() - new.empty_disks.len();
         disks.splice(first_empty..first_empty, new.spec.disks.iter().copied());
-        let create = CreateVm { name: new.name.clone(), spec: VmSpec { disks, ..new.spec.clone() } };
+        let mut create = CreateVm { name: new.name.clone(), spec: VmSpec { disks, ..new.spec.clone() } };
+        create.spec.add_mounts(&new.new_mounts, &mounted);
         let Outcome::Vm(vm) = self.create_vm(&create)? else {
             return Err(Rejection::TaskEnded { task: provisioning.task });
         };
@@ -309,7 +332,7 @@ impl Change<'_> {
     pub(crate) fn abort_provisioning(&mut self, task: TaskId, end: TaskState) -> Applied {
         let provisioning = self.state.provisionings.remove(&task).ok_or(Rejection::TaskEnded { task })?;
         match &provisioning.product {
-            Product::Vm(_) => {
+            Product::Vm(_) | Product::Update(_) => {
                 for volume in provisioning.disks.iter().filter_map(|disk| disk.volume) {
                     self.delete_unfinished_disk(volume)?;
                 }

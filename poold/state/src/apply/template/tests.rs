@@ -21,7 +21,13 @@ use std::collections::BTreeSet;
 use types::{ByteCount, HostId, SnapshotId, TaskId, TemplateId, VmId, VolumeId};
 
 fn new_template(pool: &Pool, name: &str) -> Box<NewTemplate> {
-    Box::new(NewTemplate { name: name.into(), user: "debian".into(), spec: pool.spec(), source: None })
+    Box::new(NewTemplate {
+        name: name.into(),
+        user: "debian".into(),
+        spec: pool.spec(),
+        source: None,
+        automatic: false,
+    })
 }
 
 fn task_of(pool: &mut Pool, command: TemplateCommand) -> TaskId {
@@ -57,7 +63,7 @@ fn import(pool: &mut Pool, name: &str) -> TaskId {
     import_with(pool, name, |_| {})
 }
 
-fn import_with(pool: &mut Pool, name: &str, change: impl FnOnce(&mut NewTemplate)) -> TaskId {
+pub(crate) fn import_with(pool: &mut Pool, name: &str, change: impl FnOnce(&mut NewTemplate)) -> TaskId {
     let key = TransferKey(7);
     let import = VolumeCommand::ImportVolume {
         name: format!("import-{}", pool.state.revision),
@@ -72,9 +78,10 @@ fn import_with(pool: &mut Pool, name: &str, change: impl FnOnce(&mut NewTemplate
     task_of(pool, TemplateCommand::ImportTemplate { volume, key, template })
 }
 
-fn new_vm(pool: &Pool, name: &str) -> NewVm {
+pub(crate) fn new_vm(pool: &Pool, name: &str) -> NewVm {
     NewVm {
         name: name.into(),
+        new_mounts: Vec::new(),
         spec: pool.spec(),
         disk_size: None,
         then: AfterProvisioning::Start,
@@ -83,7 +90,7 @@ fn new_vm(pool: &Pool, name: &str) -> NewVm {
     }
 }
 
-fn from_template(template: TemplateId, version: u32, vm: NewVm) -> Command {
+pub(crate) fn from_template(template: TemplateId, version: u32, vm: NewVm) -> Command {
     TemplateCommand::CreateFromTemplate { template, version, vm: Box::new(vm), texts: Vec::new() }.into()
 }
 

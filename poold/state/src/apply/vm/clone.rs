@@ -208,6 +208,10 @@ impl Change<'_> {
         if let Some(pc) = &mut of_origin.pc {
             (pc.uuid, pc.firmware_volume) = (None, firmware);
         }
+        if let Some(container) = &mut of_origin.container {
+            let copies: Vec<_> = cloning.spec.disk_volumes().zip(disks.iter().copied()).collect();
+            container.mounts = container.mounts_of_copies(&copies);
+        }
         let spec = VmSpec {
             disks: disks.iter().copied().map(DiskSpec::from).collect(),
             // Keep the source VM's cluster only if it still exists: it may have been deleted while the disks were
@@ -222,6 +226,7 @@ impl Change<'_> {
         };
         let made = self.create_vm(&CreateVm { name: cloning.name.clone(), spec })?;
         self.mark_own_disks(disks.into_iter().chain(firmware))?;
+        self.mark_empty_clones(cloning);
         if let Outcome::Vm(vm) = made {
             // The clone inherits `SeedUse::Unread`, which means that the guest has no cloud-init. Otherwise the clone's
             // guest reads its own seed when it boots.

@@ -28,16 +28,23 @@ impl PoolState {
 
     /// Returns the hashes of the seed texts that existing or pending VMs and VM snapshots refer to.
     pub(crate) fn needed_texts(&self) -> BTreeSet<ContentHash> {
+        let earlier = self.vms.values().filter_map(|vm| Some(&vm.container.undo.as_ref()?.settings));
+        let files =
+            earlier.chain(self.container_updates().map(|(_, update)| &update.to)).flat_map(|it| it.texts());
+        self.live_specs().flat_map(VmSpec::texts).chain(files).collect()
+    }
+
+    /// Returns the settings of all existing and pending VMs, of snapshots with memory, and of backups in progress.
+    pub(crate) fn live_specs(&self) -> impl Iterator<Item = &VmSpec> {
         let vms = self.vms.values().flat_map(|vm| [Some(&vm.spec), vm.booted.as_deref()]).flatten();
         let clones = self.clonings.values().map(|cloning| &cloning.spec);
         let being_made = self.provisionings.values().filter_map(|provisioning| match &provisioning.product {
             Product::Vm(vm) => Some(&vm.spec),
-            Product::Template(_) | Product::Copy(_) => None,
+            Product::Template(_) | Product::Copy(_) | Product::Update(_) => None,
         });
         let with_memory = self.vm_snapshots.values().filter_map(|it| Some(&*it.memory.as_ref()?.spec));
         let captured = self.backup_jobs.values().filter_map(|job| job.capture.as_ref()?.spec.as_deref());
-        let specs = vms.chain(clones).chain(captured).chain(being_made).chain(with_memory);
-        specs.filter_map(|spec: &VmSpec| spec.seed.as_ref()).flat_map(|seed| seed.texts()).collect()
+        vms.chain(clones).chain(captured).chain(being_made).chain(with_memory)
     }
 }
 

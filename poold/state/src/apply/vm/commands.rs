@@ -21,7 +21,10 @@ impl Change<'_> {
             VmCommand::ChangeVmMedia { vm, epoch } => self.change_vm_media(*vm, *epoch),
             VmCommand::CloneVm { vm, name, disks } => self.clone_vm(*vm, name, *disks),
             VmCommand::StepVmClone { task } => self.step_vm_clone(*task),
-            VmCommand::SetVm(set) => self.set_vm(set),
+            VmCommand::SetVm(set) => {
+                self.check_keeps_root(set)?;
+                self.set_vm(set)
+            }
             VmCommand::DeleteVm { vm } => self.delete_vm(*vm),
             VmCommand::DeleteVmWithDisks { vm } => self.delete_vm_with_disks(*vm),
             VmCommand::StartVm { vm, host } => self.start_vm(*vm, *host),
@@ -58,7 +61,9 @@ impl Change<'_> {
             VmCommand::VmNicReleased { vm, epoch, mac } => self.vm_nic_released(*vm, *epoch, *mac),
             VmCommand::VmMemory { vm, epoch, memory } => self.vm_memory(*vm, *epoch, *memory),
             VmCommand::ForceUnplugVmDevices { vm } => self.pull_vm_devices(*vm),
-            VmCommand::ChangeVmLogin { vm } | VmCommand::OpenVmScreen { vm } => self.note_guest_access(*vm),
+            VmCommand::ChangeVmLogin { vm }
+            | VmCommand::OpenVmScreen { vm }
+            | VmCommand::ExecInContainer { vm } => self.note_guest_access(*vm),
             VmCommand::ImportVm { vm, disks } => self.import_vm(vm, disks),
             VmCommand::CloneVmWithSeed { source, name, disks, seed } => {
                 self.clone_vm_with_seed(*source, name, *disks, seed)
@@ -77,6 +82,7 @@ pub(crate) fn vm_feature(command: &VmCommand) -> Feature {
         | VmCommand::StartVmForViewer { .. }
         | VmCommand::OpenVmScreen { .. }
         | VmCommand::ChangeVmMedia { .. } => Feature::Q35,
+        VmCommand::ExecInContainer { .. } => Feature::Containers,
         VmCommand::VmShortOfSpace { .. } => Feature::GuestTroubles,
         VmCommand::VmSeedRead { .. } => Feature::ReadSeeds,
         VmCommand::SnapshotVm { .. }
@@ -137,6 +143,7 @@ pub(crate) fn describe_vm(state: &PoolState, command: &VmCommand) -> Option<Acti
         VmCommand::SetVm(set) => ("vm.set", vm(state, set.vm)),
         VmCommand::ForceUnplugVmDevices { vm: id } => ("vm.pull", vm(state, *id)),
         VmCommand::ChangeVmLogin { vm: id } => ("vm.login", vm(state, *id)),
+        VmCommand::ExecInContainer { vm: id } => ("container.exec", vm(state, *id)),
         VmCommand::OpenVmScreen { vm: id } => ("vm.screen", vm(state, *id)),
         VmCommand::DeleteVm { vm: id } => ("vm.delete", vm(state, *id)),
         VmCommand::DeleteVmWithDisks { vm: id } => ("vm.delete-with-disks", vm(state, *id)),

@@ -25,7 +25,8 @@ impl PoolState {
     pub fn own_disks<'a>(&'a self, vm: &'a Vm) -> impl Iterator<Item = &'a Volume> {
         let own = |id| self.volumes.get(&id).filter(|volume| volume.created_with == Some(vm.id));
         let firmware = vm.firmware_volume.filter(|_| vm.spec.disk_volumes().all(|disk| own(disk).is_some()));
-        vm.spec.disk_volumes().chain(firmware).filter_map(own)
+        let old_roots = self.old_roots(vm).map(|root| root.id);
+        vm.spec.disk_volumes().chain(firmware).chain(old_roots).filter_map(own)
     }
 }
 
@@ -47,7 +48,7 @@ impl Change<'_> {
         self.create_volume(&name, size, None)?;
         self.volume_mut(volume)?.created_with = Some(id);
         to.disks.push(volume.into());
-        self.set_vm(&SetVm { vm: id, name: None, from, to, seed: None })
+        self.set_vm(&SetVm { vm: id, name: None, from, to, seed: None, texts: Vec::new() })
     }
 
     /// Deletes a VM and the disks that were created with it, including the disk snapshots that belong to the VM's

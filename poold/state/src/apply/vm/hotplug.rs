@@ -39,6 +39,7 @@ impl Vm {
         self.spec
             .disk_volumes()
             .filter(move |disk| !machine.contains(disk) && self.spec.disk_model(*disk) == DiskModel::Virtio)
+            .filter(|disk| !self.spec.is_container_disk(*disk))
     }
 
     /// Returns the disks that were force-unplugged from the running VM but that its process has not closed yet.
@@ -54,6 +55,7 @@ impl Vm {
         let (wanted, pulled) = (self.spec.disk_volumes().collect::<Vec<_>>(), self.pulled_disks());
         let machine = self.running_spec();
         let removable = machine.disk_volumes().filter(|disk| machine.disk_model(*disk) == DiskModel::Virtio);
+        let removable = removable.filter(|disk| !machine.is_container_disk(*disk));
         removable.filter(move |disk| !wanted.contains(disk) || pulled.contains(disk))
     }
 

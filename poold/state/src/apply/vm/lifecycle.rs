@@ -22,6 +22,7 @@ impl Change<'_> {
         check_object_limit(ObjectKind::Vm, self.state.vms.len(), VMS_MAX)?;
         let id = VmId(self.index);
         let mut spec = self.checked_spec(id, &create.spec)?;
+        self.check_container_boots(&create.name, &spec)?;
         self.complete_pc((id, &create.name), &mut spec)?;
         for disk in spec.volumes() {
             self.volume_mut(disk)?.attached_to = Some(id);
@@ -59,7 +60,9 @@ impl Change<'_> {
         self.dissolve_vm_snapshots(id)?;
         self.take_vm_from_groups(id)?;
         self.vm_event(EventKind::VmDeleted, id, format!("deleted by {}", self.principal));
-        self.state.vms.remove(&id);
+        if let Some(vm) = self.state.vms.remove(&id) {
+            self.keep_image_of(&vm.spec);
+        }
         self.prune_seed_texts();
         Ok(Outcome::Vm(id))
     }
@@ -126,7 +129,7 @@ impl Change<'_> {
 
     /// Returns the time after which a VM's stop counts as failed: the guest's shutdown timeout plus the time to close
     /// its volumes.
-    fn stop_limit_ms(&self, id: VmId) -> Result<u64, Rejection> {
+    pub(crate) fn stop_limit_ms(&self, id: VmId) -> Result<u64, Rejection> {
         let vm = self.state.vm(id)?;
         let usual = self.state.settings.timing.vm_stop_ms;
         let has_own = vm.spec.stop_timeout_s.is_some() || vm.stop_within_s.is_some();

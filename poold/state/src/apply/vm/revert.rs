@@ -11,7 +11,7 @@ use crate::{
     features::Feature,
     limits::VM_REVERT_KEEP_MS,
     outcome::Outcome,
-    rejection::{Rejection, VmRejection},
+    rejection::{ContainerRejection, Rejection, VmRejection},
     state::{PoolState, Rewriting, SnapshotPurpose, TaskState, Vm, VmRevert, VmSnapshot, VolumeWork},
 };
 use std::collections::BTreeSet;
@@ -21,6 +21,15 @@ impl PoolState {
     /// If `task` reverts a VM, returns the snapshot taken automatically before that revert.
     fn vm_revert_of(&self, task: TaskId) -> Option<&VmSnapshot> {
         self.vm_snapshots.get(&VmSnapshotId(task.0)).filter(|before| before.revert.is_some())
+    }
+
+    /// Returns a container's volumes that a successful revert has returned to the time before their first use.
+    fn emptied_by_revert(&self, before: &VmSnapshot) -> Vec<VolumeId> {
+        let revert =
+            before.revert.filter(|_| self.tasks.get(&before.task()).is_some_and(|task| task.is_running()));
+        let then = revert.and_then(|revert| self.vm_snapshots.get(&revert.to)?.container.as_ref());
+        let disks = before.disks.iter().map(|disk| disk.volume);
+        disks.filter(|disk| then.is_some_and(|then| then.empty.contains(disk))).collect()
     }
 }
 
@@ -36,6 +45,10 @@ impl Change<'_> {
             return Err(VmRejection::Suspended { vm: vm.name.clone() }.into());
         }
         let then: BTreeSet<VolumeId> = snapshot.disks.iter().map(|disk| disk.volume).collect();
+        if !only_common && vm.spec.root().is_some_and(|root| !then.contains(&root)) {
+            let (vm, snapshot) = (vm.name.clone(), self.state.vm_snapshot_name(id));
+            return Err(ContainerRejection::RootReplaced { vm, snapshot }.into());
+        }
         let now: BTreeSet<VolumeId> = vm.spec.volumes().collect();
         let differ: Vec<String> = then
             .symmetric_difference(&now)
@@ -152,6 +165,7 @@ impl Change<'_> {
             if disks.any(|disk| is_under_way(disk.volume)) {
                 return Ok(());
             }
+            self.mark_empty(&self.state.emptied_by_revert(before));
             self.vm_snapshot_mut(id)?.revert = None;
             let message = self.state.wording(
                 "kept as the state before a revert, which is done",

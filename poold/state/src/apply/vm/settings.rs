@@ -25,10 +25,12 @@ impl Change<'_> {
         if before.spec != set.from {
             return Err(VmRejection::SettingsChanged { vm: before.name }.into());
         }
+        self.store_seed_texts(&set.texts)?;
         let mut spec = self.checked_spec(id, &set.to)?;
         if let Some(change) = &set.seed {
             spec.seed = Some(self.changed_seed(&before.name, spec.seed.as_deref(), change)?);
         }
+        self.check_container_boots(&before.name, &spec)?;
         self.complete_pc((id, set.name.as_ref().unwrap_or(&before.name)), &mut spec)?;
         let changes = before.spec.changes(&spec);
         let name = set.name.as_ref().filter(|name| **name != before.name);
@@ -56,7 +58,7 @@ impl Change<'_> {
         }
         self.attach(&before, &after)?;
         self.note_network_change(&before, set.seed.as_ref())?;
-        if set.seed.is_some() {
+        if set.seed.is_some() || before.spec.container != after.spec.container {
             self.prune_seed_texts();
         }
         if let Some(name) = name {
@@ -75,6 +77,9 @@ impl Change<'_> {
     /// NICs have addresses.
     pub(crate) fn checked_spec(&self, id: VmId, spec: &VmSpec) -> Result<VmSpec, Rejection> {
         spec.check(self.state.disks_max(spec))?;
+        let mut spec = spec.clone();
+        self.complete_container(id, &mut spec)?;
+        let spec = &spec;
         for image in spec.images() {
             self.state.image(image)?;
         }
@@ -213,7 +218,8 @@ fn describe(changes: &[(Setting, TakesEffect)], after: &Vm) -> String {
     // Describe hot-pluggable settings as taking effect now; the hot-plug itself emits separate events.
     let follows = |setting: &Setting| match setting {
         Setting::Disks => {
-            after.spec.pc.is_none() || after.disks_to_plug().chain(after.disks_to_release()).next().is_some()
+            (after.spec.pc.is_none() && after.spec.container.is_none())
+                || after.disks_to_plug().chain(after.disks_to_release()).next().is_some()
         }
         Setting::Nics => true,
         Setting::Memory => after.memory_now() == after.spec.memory,

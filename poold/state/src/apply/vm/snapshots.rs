@@ -149,6 +149,7 @@ impl Change<'_> {
             revert,
             with_memory: false,
             memory: None,
+            container: None,
             purpose,
         };
         self.state.vm_snapshots.insert(snapshot, taking);
@@ -273,7 +274,9 @@ impl Change<'_> {
             true => GuestFiles::Running { why: "the VM is suspended".to_owned() },
             false => GuestFiles::Frozen,
         };
+        let container = self.state.snapshot_container(vm);
         let snapshot = self.vm_snapshot_mut(id)?;
+        snapshot.container = container;
         if matches!(snapshot.state, VmSnapshotState::Taking { run, .. } if !run.is_placed) {
             snapshot.guest = at_rest;
         }
@@ -421,6 +424,9 @@ impl Change<'_> {
         let (firmware, disks): (Vec<_>, Vec<_>) =
             volumes.partition(|volume| Some(*volume) == vm.firmware_volume);
         spec.disks = disks.into_iter().map(Into::into).collect();
+        if let Some((now, then)) = spec.container.as_mut().zip(snapshot.container.clone()) {
+            (now.image, now.mounts) = (then.image, then.mounts);
+        }
         if let Some(pc) = &mut spec.pc {
             pc.firmware_volume = pc.firmware_volume.filter(|volume| firmware.contains(volume));
         }

@@ -83,7 +83,7 @@ impl Change<'_> {
         vm.running_epoch = Some(vm.epoch);
         if !vm.start_cause.is_live() {
             vm.running_since_ms = time_ms;
-            if knows_seeds && vm.seed_use == SeedUse::Unknown && vm.running_spec().seed.is_some() {
+            if knows_seeds && vm.seed_use == SeedUse::Unknown && vm.running_spec().has_cloud_init() {
                 vm.seed_use = SeedUse::Unread;
             }
         }

@@ -49,7 +49,7 @@ impl PoolState {
                 self.removal_obstacle(task, reports).or_else(|| self.inventory_obstacle(disk))
             }
             TaskKind::Backup { .. } => self.job_obstacle(task.id, now_ms),
-            TaskKind::VmCreate => of_volumes().or_else(of_vm),
+            TaskKind::VmCreate | TaskKind::ContainerUpdate => of_volumes().or_else(of_vm),
             TaskKind::VolumeServe { .. }
             | TaskKind::VolumeClose { .. }
             | TaskKind::VolumeImport { .. }
@@ -100,7 +100,10 @@ impl PoolState {
                 let disks = self.clonings.get(&task.id).into_iter().flat_map(|cloning| &cloning.disks);
                 disks.copied().filter_map(ClonedDisk::volume).chain(of_vm(source)).collect()
             }
-            TaskKind::TemplateCreate | TaskKind::TemplateCopy | TaskKind::VmCreate => {
+            TaskKind::TemplateCreate
+            | TaskKind::TemplateCopy
+            | TaskKind::VmCreate
+            | TaskKind::ContainerUpdate => {
                 let disks =
                     self.provisionings.get(&task.id).into_iter().flat_map(|provisioning| &provisioning.disks);
                 let parts =

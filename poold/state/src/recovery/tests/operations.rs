@@ -224,6 +224,7 @@ fn the_disks_of_vms_and_templates_that_were_being_created_stay() {
             user: String::new(),
             spec: pool.spec(),
             source: None,
+            automatic: false,
         });
         match is_template {
             true => begin(&mut pool, TemplateCommand::TemplateFromVm { vm, template }),

@@ -78,6 +78,8 @@ pub enum MigrationCause {
     Restore,
     /// The pool is balancing the hosts' load.
     Balance,
+    /// The VM is a container whose host is low on memory.
+    LowMemory,
 }
 
 /// The party that chooses a migration's target host.

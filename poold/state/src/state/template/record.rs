@@ -10,8 +10,9 @@
 //! blocks shared with a clone stay in the stores as long as the clone exists.
 
 use crate::form::is_default;
-use crate::state::VmSpec;
+use crate::spec::NewMount;
 use crate::state::metadata::Metadata;
+use crate::state::{ContainerUpdate, VmSpec};
 use serde::{Deserialize, Serialize};
 use types::{ByteCount, HostId, SnapshotId, TaskId, TemplateId, VolumeId};
 
@@ -29,6 +30,9 @@ pub struct Template {
     pub update_at_ms: Option<u64>,
     #[serde(default, skip_serializing_if = "is_default")]
     pub metadata: Metadata,
+    /// For an image that was pulled on demand, the Unix time from which it is deleted unless a container has it.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub expires_ms: Option<u64>,
 }
 
 /// An immutable version of a template.
@@ -112,6 +116,8 @@ pub enum Product {
     Vm(Box<NewVm>),
     /// A copy of a template's disks that places them on additional hosts.
     Copy(Box<TemplateCopy>),
+    /// The new root disk and volumes of an existing container.
+    Update(Box<ContainerUpdate>),
 }
 
 /// An additional copy of a template version's disks that is still being created.
@@ -135,6 +141,9 @@ pub struct NewTemplate {
     /// Origin of the template's image; see [`TemplateVersion::source`].
     #[serde(default, skip_serializing_if = "is_default")]
     pub source: Option<Box<TemplateSource>>,
+    /// Whether this is an image that was pulled on demand; see [`Template::expires_ms`].
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub automatic: bool,
 }
 
 /// Maximum length of the template-name prefix in a template volume's name. It leaves space for a unique number and the
@@ -165,6 +174,9 @@ pub struct NewVm {
     /// The host on which the VM starts; `None` lets the pool choose.
     #[serde(default, skip_serializing_if = "is_default")]
     pub host: Option<HostId>,
+    /// A container's mounts whose volumes are created with it, as its last disks.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub new_mounts: Vec<NewMount>,
 }
 
 /// Whether a new VM starts once it is provisioned.
@@ -196,6 +208,29 @@ pub struct DiskProvisioning {
     /// The size of a disk that is created empty.
     #[serde(default, skip_serializing_if = "is_default")]
     pub empty: Option<ByteCount>,
+}
+
+impl Provisioning {
+    /// Returns the mounts for which the last of the disks are created.
+    pub(crate) fn new_mounts(&self) -> &[NewMount] {
+        match &self.product {
+            Product::Vm(vm) => &vm.new_mounts,
+            Product::Update(update) => &update.new_mounts,
+            Product::Template(_) | Product::Copy(_) => &[],
+        }
+    }
+
+    /// Returns the name that the user chose for the disk at `position`.
+    pub(crate) fn chosen_name(&self, position: usize) -> Option<&String> {
+        let mounts = self.new_mounts();
+        mounts.get((position + mounts.len()).checked_sub(self.disks.len())?)?.name.as_ref()
+    }
+
+    /// Returns the created volumes that the pool has named. Only they are deleted with their VM.
+    pub(crate) fn own_volumes(&self) -> impl Iterator<Item = VolumeId> {
+        let own = self.disks.iter().enumerate().filter(|(position, _)| self.chosen_name(*position).is_none());
+        own.filter_map(|(_, disk)| disk.volume)
+    }
 }
 
 impl DiskProvisioning {

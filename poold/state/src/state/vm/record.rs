@@ -22,7 +22,7 @@ use crate::state::metadata::Metadata;
 use crate::{
     form::is_default,
     spec::{HaPolicy, Setting, TakesEffect, VmSpec},
-    state::{LibtpmsRelease, MemoryStage, StoredMemory},
+    state::{ContainerRecord, LibtpmsRelease, MemoryStage, StoredMemory},
 };
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeSet, fmt};
@@ -130,6 +130,9 @@ pub struct Vm {
     pub backed_up_as: Option<VmId>,
     #[serde(default, skip_serializing_if = "is_default")]
     pub metadata: Metadata,
+    /// The status and update history of a container.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub container: ContainerRecord,
 }
 
 /// Whether a guest has read its seed disk, which only cloud-init does.
@@ -295,6 +298,7 @@ impl Vm {
             libtpms: None,
             viewer_epoch: None,
             backed_up_as: None,
+            container: ContainerRecord::default(),
             metadata: Default::default(),
         }
     }

@@ -10,7 +10,7 @@
 //! them one by one; if the VM starts meanwhile, they are taken again. An incomplete set is never shown to users.
 
 use crate::form::is_default;
-use crate::state::{SnapshotMemory, SnapshotPurpose, Vm};
+use crate::state::{SnapshotContainer, SnapshotMemory, SnapshotPurpose, Vm};
 use serde::{Deserialize, Serialize};
 use types::{Epoch, SnapshotId, TaskId, VmId, VmSnapshotId, VolumeId};
 
@@ -44,6 +44,9 @@ pub struct VmSnapshot {
     pub memory: Option<SnapshotMemory>,
     #[serde(default, skip_serializing_if = "is_default")]
     pub purpose: SnapshotPurpose,
+    /// Set once the snapshot of a container is complete.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub container: Option<Box<SnapshotContainer>>,
 }
 
 /// One disk of a VM snapshot.

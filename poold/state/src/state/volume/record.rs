@@ -102,6 +102,9 @@ pub struct Volume {
     pub damage: Option<Box<DamageRecord>>,
     #[serde(default, skip_serializing_if = "is_default")]
     pub metadata: Metadata,
+    /// Whether the volume is known to hold no data although it has been opened; see `PoolState::is_empty_volume`.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub known_empty: bool,
 }
 
 impl Volume {
@@ -147,6 +150,7 @@ impl Volume {
             scrub_from_ms: 0,
             created_ms: 0,
             damage: None,
+            known_empty: false,
             metadata: Default::default(),
         }
     }

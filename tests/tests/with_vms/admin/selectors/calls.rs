@@ -82,6 +82,10 @@ VmService/PlanCreate           OK               {"template": "$-template"}
 MetadataService/Set            OK               {"vm": "$-vm", "labels": {"team": "ours", "env": "prod"}}
 MetadataService/Set            OK               {"volume": "$-data", "description": "ours"}
 MetadataService/Set            OK               {"template": "$-template", "labels": {"os": "none"}}
+ContainerService/Update        NOT_A_CONTAINER  {"vm": "$-vm"}
+SecretService/Create           team             {"name": "password", "content": "c2VzYW1l"}
+SecretService/List             password         {}
+SecretService/Delete           OK               {"name": "password"}
 
 TemplateService/Show           OK               {"ref": "$-template@1"}
 TemplateService/CreateVm       OK               {"template": "$-template", "name": "instance", "no_start": true}

@@ -51,6 +51,7 @@ pub(crate) fn restored_vm(spec: &VmSpec) -> RestoredVm {
         libtpms: None,
         firmware: None,
         seed_texts: Vec::new(),
+        empty_volumes: Vec::new(),
     }
 }
 

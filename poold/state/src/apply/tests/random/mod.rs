@@ -25,6 +25,7 @@ use types::{
 };
 
 mod backups;
+mod containers;
 mod disks;
 mod pc;
 mod settings;
@@ -412,11 +413,15 @@ proptest! {
     fn whatever_comes_the_invariants_hold_and_replicas_agree(
         rolls in prop::collection::vec(any::<Roll>(), 1..250),
         with_backups: bool,
+        with_container: bool,
     ) {
         let mut pool = with_qemu(4);
         windows(&mut pool, "desk");
         for number in 0..3 {
             pool.stopped_vm(&format!("first{number}"), HaPolicy::Restart);
+        }
+        if with_container {
+            pool.first_container();
         }
         let base = pool.state.clone();
         let mut log: Vec<Entry> = Vec::new();
@@ -444,6 +449,7 @@ proptest! {
                 continue;
             }
             let generate = if with_backups && roll.0 >= 2 * KINDS { backups::command } else { command };
+            let generate = if with_container && roll.0 < KINDS { containers::command } else { generate };
             let mut entry = pool.entry(generate(&pool, roll));
             entry.request_id = (roll.1 < 64).then(|| format!("r{}", roll.2 % 32));
             let _ = pool.apply_entry(&entry);

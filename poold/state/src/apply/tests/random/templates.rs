@@ -19,6 +19,7 @@ pub(super) fn command(pool: &Pool, (kind, a, b, c): Roll) -> Command {
         user: String::new(),
         spec: spec.clone(),
         source: None,
+        automatic: false,
     });
     let command = match kind % KINDS {
         56 if a < 160 => {
@@ -40,6 +41,7 @@ pub(super) fn command(pool: &Pool, (kind, a, b, c): Roll) -> Command {
             let seed = GuestSeed { user_data, ..GuestSeed::default() };
             let vm = Box::new(NewVm {
                 name: format!("m{b}"),
+                new_mounts: Vec::new(),
                 spec: VmSpec { seed: (a < 128).then(|| Box::new(seed)), ..spec },
                 disk_size: (c < 100).then(|| ByteCount(u64::from(c) << 26)),
                 then: if b < 128 { AfterProvisioning::Start } else { AfterProvisioning::Stay },

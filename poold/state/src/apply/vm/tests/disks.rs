@@ -36,7 +36,8 @@ fn the_name_of_a_deleted_or_renamed_vm_can_be_used_again() {
     assert_eq!(pool.disk(vm).name, "web-disk0-2");
 
     let spec = pool.vm(vm).spec.clone();
-    let rename = SetVm { vm, name: Some("old".into()), from: spec.clone(), to: spec, seed: None };
+    let rename =
+        SetVm { vm, name: Some("old".into()), from: spec.clone(), to: spec, seed: None, texts: Vec::new() };
     pool.accept(VmCommand::SetVm(rename.into()).into());
     pool.accept(VmCommand::CloneVm { vm, name: "web".into(), disks: DiskCloning::Linked }.into());
     settle(&mut pool);

@@ -65,8 +65,15 @@ fn set(pool: &mut Pool, vm: VmId, change: impl FnOnce(&mut VmSpec)) -> NicSpec {
 
 fn set_seed(pool: &Pool, vm: VmId, seed: SeedChange) -> Command {
     let spec = pool.vm(vm).spec.clone();
-    VmCommand::SetVm(Box::new(SetVm { vm, name: None, from: spec.clone(), to: spec, seed: Some(seed) }))
-        .into()
+    VmCommand::SetVm(Box::new(SetVm {
+        vm,
+        name: None,
+        from: spec.clone(),
+        to: spec,
+        seed: Some(seed),
+        texts: Vec::new(),
+    }))
+    .into()
 }
 
 fn seed(pool: &Pool, name: &str) -> GuestSeed {

@@ -227,6 +227,7 @@ fn clones_keep_the_firmware_volume_and_templates_do_not() {
         user: String::new(),
         spec: pool.vm(vm).spec.clone(),
         source: None,
+        automatic: false,
     };
     pool.accept(TemplateCommand::TemplateFromVm { vm, template: Box::new(template) }.into());
     settle(&mut pool);

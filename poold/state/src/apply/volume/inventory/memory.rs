@@ -156,8 +156,8 @@ impl RecoveryReconciler<'_> {
         else {
             return false;
         };
-        // QEMU can't resume without the VM's images, which may be newer than the backup.
-        if machine.pc.is_some() && !machine.images().all(|image| state.images.contains(&image)) {
+        // The VM's images may be newer than the backup.
+        if machine.resumes_with_images() && !machine.images().all(|image| state.images.contains(&image)) {
             return false;
         }
         if !state.volumes.contains(&id) {
@@ -178,7 +178,7 @@ impl RecoveryReconciler<'_> {
             };
             state.volumes.insert(id, volume);
         }
-        for hash in machine.seed.iter().flat_map(|seed| seed.texts()) {
+        for hash in machine.texts() {
             if let Some(text) = newer.seed_texts.get(&hash) {
                 state.seed_texts.insert(hash, text.clone());
             }

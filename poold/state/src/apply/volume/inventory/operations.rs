@@ -107,6 +107,7 @@ impl RecoveryReconciler<'_> {
         let provisionings = provisionings.values().map(|provisioning| {
             let (object, work) = match &provisioning.product {
                 Product::Vm(vm) => (format!("vm {}", vm.name), "being created"),
+                Product::Update(update) => (format!("vm {}", update.name), "being updated"),
                 Product::Template(template) => (format!("template {}", template.name), "being created"),
                 Product::Copy(copy) => (format!("template {}", copy.name), "being copied to more hosts"),
             };

@@ -1,0 +1,4 @@
+//! The gRPC services for containers.
+
+pub mod secrets;
+pub mod service;
