@@ -28,6 +28,7 @@ use nix::sys::reboot::{RebootMode, reboot};
 
 fn main() -> Result<()> {
     ensure!(std::process::id() == 1, "poold-guest runs only as process 1 of a container's VM");
+    sys::retain_buffers();
     let machine = match std::env::args_os().nth(1) {
         Some(flag) if flag == "--prepared" => Machine::prepared(),
         _ => Machine::boot(),

@@ -21,6 +21,15 @@ pub fn tolerate<T>(result: Result<T>) -> Option<T> {
     result.inspect_err(warn).ok()
 }
 
+/// Lets the allocator reuse the buffers of frames. Otherwise each frame of a copy faults its pages in again.
+pub fn retain_buffers() {
+    // SAFETY: the calls take no pointers.
+    unsafe {
+        libc::mallopt(libc::M_MMAP_THRESHOLD, 1 << 20);
+        libc::mallopt(libc::M_TRIM_THRESHOLD, 4 << 20);
+    }
+}
+
 pub fn set_nonblocking(fd: impl AsFd) -> io::Result<()> {
     Ok(fcntl(fd, FcntlArg::F_SETFL(OFlag::O_NONBLOCK)).map(drop)?)
 }
