@@ -62,7 +62,7 @@ pub use output::Output;
 pub use pool::{Injection, MemoryVerification, Pool, PoolBuilder, Timing};
 pub use process::{ProcessId, VmProcess};
 pub use running::Running;
-pub use servers::{oidc, programs, proxy, s3, web};
+pub use servers::{oidc, programs, proxy, registry, s3, web};
 pub use turn::{alone, in_turn};
 pub use vms::VmSpec;
 pub use wait::wait_until;

@@ -115,6 +115,8 @@ pub struct Resolver {
     /// Addresses to which connections are refused: those of the pool's hosts and of this machine.
     hosts: Vec<IpAddr>,
     proxies: Proxies,
+    /// The host of a registry that an administrator has added, which may have any address.
+    registry: Option<Host>,
 }
 
 impl Resolver {
@@ -128,7 +130,18 @@ impl Resolver {
             let four = address.as_sockaddr_in().map(|address| IpAddr::V4(address.ip()));
             hosts.extend(four.or_else(|| address.as_sockaddr_in6().map(|address| IpAddr::V6(address.ip()))));
         }
-        Ok(Self { hosts, proxies })
+        Ok(Self { hosts, proxies, registry: None })
+    }
+
+    /// Exempts the host of `HOST[:PORT]` from the address filter, on all ports, since its token service may have another.
+    #[must_use]
+    pub fn with_registry(self, server: &str) -> Self {
+        let url = Url::parse(&format!("https://{server}")).ok();
+        Self { registry: url.and_then(|url| Some(url.host()?.to_owned())), ..self }
+    }
+
+    fn is_registry(&self, host: &Host<&str>) -> bool {
+        self.registry.as_ref().is_some_and(|registry| registry == host)
     }
 
     async fn connect(&self, url: &Url, from: u64) -> Result<Connection, DialError> {
@@ -136,7 +149,9 @@ impl Resolver {
         let is_usable = matches!(url.scheme(), "http" | "https") && url.as_str().len() <= URL_BYTES_MAX;
         let server = url.host().zip(url.port_or_known_default()).filter(|_| is_usable);
         let (host, port) = server.ok_or(DialError::Unusable)?;
-        if let Some(proxy) = self.proxies.of(url) {
+        // A proxy would see the password of a registry without TLS.
+        let is_direct = url.scheme() == "http" && self.is_registry(&host);
+        if let Some(proxy) = self.proxies.of(url).filter(|_| !is_direct) {
             let found = tokio::time::timeout(LOOKUP_TIMEOUT, resolve(&host, port)).await;
             self.check(&host, &found.ok().and_then(Result::ok).unwrap_or_default())?;
             return connect_via_proxy(proxy, url, from).await;
@@ -148,6 +163,9 @@ impl Resolver {
 
     /// Rejects a host name if any address that it resolves to is not allowed, since such a name is probably malicious.
     fn check(&self, host: &Host<&str>, addresses: &[SocketAddr]) -> Result<(), DialError> {
+        if self.is_registry(host) {
+            return Ok(());
+        }
         addresses.iter().map(SocketAddr::ip).try_for_each(|address| {
             let refused = |cause| DialError::Refused { host: host.to_string(), address, cause };
             address::check(address, &self.hosts).map_err(refused)

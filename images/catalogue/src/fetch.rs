@@ -25,6 +25,9 @@ const LIST_BYTES_MAX: usize = 4 << 20;
 /// Maximum size of a downloaded or uploaded image.
 pub const IMAGE_BYTES_MAX: u64 = 64 << 30;
 
+/// Free space that uploads and container images must leave on a host's disk, which also holds the Raft log.
+pub const FREE_BYTES_MIN: u64 = 1 << 30;
+
 /// Maximum number of consecutive download attempts without progress.
 pub(crate) const ATTEMPTS_MAX: u32 = 5;
 
@@ -103,6 +106,12 @@ impl Fetcher {
     #[must_use]
     pub fn new(dial: Arc<dyn Dial>) -> Self {
         Self { http: Http::new(dial), prove: Arc::new(Gpgv), pause: Duration::from_secs(1) }
+    }
+
+    /// Returns the fetcher's HTTP client.
+    #[must_use]
+    pub fn http(&self) -> &Http {
+        &self.http
     }
 
     /// Replaces the default signature verifier, `gpgv`, with `prove`.

@@ -2,13 +2,14 @@
 
 use crate::dial::{Connection, Dial, DialError};
 use crate::proxy;
+use crate::tls::{TlsError, client_config, host_roots};
 use bytes::Bytes;
 use http_body_util::{BodyExt as _, Empty};
 use hyper::body::Incoming;
 use hyper::client::conn::http1;
 use hyper::header::{
-    ACCEPT_ENCODING, CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_RANGE, HOST, HeaderMap, LOCATION, RANGE,
-    USER_AGENT,
+    ACCEPT_ENCODING, AUTHORIZATION, CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_RANGE, HOST, HeaderMap,
+    LOCATION, RANGE, USER_AGENT,
 };
 use hyper::{Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
@@ -29,6 +30,10 @@ const SILENCE_MAX: Duration = Duration::from_secs(60);
 
 /// Buffer size for relaying a proxy's response. It also holds a whole request.
 const RELAY_BYTES: usize = 256 << 10;
+
+/// Limits on the body of an error response, which only adds detail to a message.
+const REFUSAL_BYTES_MAX: usize = 16 << 10;
+const REFUSAL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Failure to download a file over HTTP.
 #[derive(Debug, thiserror::Error)]
@@ -149,7 +154,18 @@ pub enum RedirectPolicy {
 #[derive(Clone)]
 pub struct Http {
     dial: Arc<dyn Dial>,
+    roots: Arc<rustls::RootCertStore>,
     tls: Option<Arc<rustls::ClientConfig>>,
+}
+
+/// A response with an error status.
+pub struct Refusal {
+    /// Final URL, after redirects.
+    pub url: Url,
+    pub status: StatusCode,
+    pub headers: HeaderMap,
+    /// Empty if the body is long or late.
+    pub body: Vec<u8>,
 }
 
 /// A successful response, whose body has not been read yet.
@@ -167,65 +183,94 @@ impl Http {
     /// Creates a client that trusts this machine's root certificates.
     #[must_use]
     pub fn new(dial: Arc<dyn Dial>) -> Self {
-        let mut roots = rustls::RootCertStore::empty();
-        // Skip root certificates that are too old to parse; every system trust store has some.
-        roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
-        let config =
-            rustls::ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
-        let tls = config.ok().filter(|_| !roots.is_empty());
-        Self {
-            dial,
-            tls: tls.map(|config| Arc::new(config.with_root_certificates(roots).with_no_client_auth())),
+        let roots = host_roots();
+        Self { dial, tls: client_config(roots.clone(), "").ok(), roots: Arc::new(roots) }
+    }
+
+    /// Returns a client that also trusts the certificates in `ca_pem`.
+    pub fn with_ca(&self, ca_pem: &str) -> Result<Self, TlsError> {
+        let mut client = self.clone();
+        if !ca_pem.is_empty() {
+            client.tls = Some(client_config((*self.roots).clone(), ca_pem)?);
         }
+        Ok(client)
     }
 
     /// Downloads a small file into memory.
     ///
     /// # Errors
     /// Fails if the download fails or the file is larger than `max`.
-    pub async fn get_small_file(
+    pub(crate) async fn get_small_file(
         &self,
         url: &Url,
         way: RedirectPolicy,
         what: &'static str,
         max: usize,
     ) -> Result<Vec<u8>, HttpError> {
-        let mut answer = self.get(url, way, 0).await?;
-        let mut bytes = Vec::new();
-        while let Some(piece) = answer.next().await? {
-            if bytes.len() + piece.len() > max {
-                return Err(HttpError::TooLarge { url: url.to_string(), what, max: max as u64 });
-            }
-            bytes.extend_from_slice(&piece);
-        }
-        Ok(bytes)
+        self.get(url, way, 0).await?.bytes(what, max).await
     }
 
     /// Requests a file from byte `from`. The server may ignore the range and start at 0.
     ///
     /// # Errors
     /// Fails if the request fails or the response is unusable.
-    pub async fn get(&self, url: &Url, way: RedirectPolicy, from: u64) -> Result<FileResponse, HttpError> {
-        let mut at = url.clone();
+    pub(crate) async fn get(
+        &self,
+        url: &Url,
+        way: RedirectPolicy,
+        from: u64,
+    ) -> Result<FileResponse, HttpError> {
+        let (at, response) = self.follow_redirects(url, way, from, &HeaderMap::new()).await?;
+        answer(at.clone(), from, response).map_err(|error| error.blame_mirror(url, &at))
+    }
+
+    /// Requests a file from byte `from` with further headers. A redirect to another origin drops the credentials.
+    pub async fn get_with(
+        &self,
+        url: &Url,
+        from: u64,
+        headers: &HeaderMap,
+    ) -> Result<Result<FileResponse, Refusal>, HttpError> {
+        let (url, response) = self.follow_redirects(url, RedirectPolicy::KeepHttps, from, headers).await?;
+        if response.status().is_success() {
+            return answer(url, from, response).map(Ok);
+        }
+        let (head, body) = response.into_parts();
+        let body =
+            FileResponse { url: url.clone(), from: 0, len: None, body }.bytes("an error", REFUSAL_BYTES_MAX);
+        let body = tokio::time::timeout(REFUSAL_TIMEOUT, body).await.ok().and_then(Result::ok);
+        Ok(Err(Refusal { url, status: head.status, headers: head.headers, body: body.unwrap_or_default() }))
+    }
+
+    async fn follow_redirects(
+        &self,
+        url: &Url,
+        way: RedirectPolicy,
+        from: u64,
+        headers: &HeaderMap,
+    ) -> Result<(Url, Response<Incoming>), HttpError> {
+        let (mut at, mut headers) = (url.clone(), headers.clone());
         for _ in 0..=REDIRECTS_MAX {
-            let response = tokio::time::timeout(SILENCE_MAX, self.ask(&at, from)).await;
+            let response = tokio::time::timeout(SILENCE_MAX, self.ask(&at, from, &headers)).await;
             let response = response.map_err(|_late| HttpError::Silent { url: at.to_string() })?;
             let response = response.map_err(|error| error.blame_mirror(url, &at))?;
             if !response.status().is_redirection() {
-                return answer(at.clone(), from, response).map_err(|error| error.blame_mirror(url, &at));
+                return Ok((at, response));
             }
             at = follow(&at, way, response.headers())?;
+            if at.origin() != url.origin() {
+                headers.remove(AUTHORIZATION);
+            }
         }
         Err(HttpError::Redirects { url: url.to_string() })
     }
 
-    async fn ask(&self, url: &Url, from: u64) -> Result<Response<Incoming>, HttpError> {
+    async fn ask(&self, url: &Url, from: u64, headers: &HeaderMap) -> Result<Response<Incoming>, HttpError> {
         let host = url.host_str().unwrap_or_default();
         let Connection { stream, is_requested } = self.dial.dial(url, from).await?;
         match (url.scheme(), is_requested) {
-            ("http", true) => return request(answer_only(stream), url, from).await,
-            ("http", false) => return request(stream, url, from).await,
+            ("http", true) => return request(answer_only(stream), url, from, headers).await,
+            ("http", false) => return request(stream, url, from, headers).await,
             _ => {}
         }
         let tls = self.tls.clone().ok_or(HttpError::NoRoots)?;
@@ -233,7 +278,13 @@ impl Http {
         let name = ServerName::try_from(name);
         let name = name.map_err(|source| HttpError::Name { host: host.to_owned(), source })?;
         let stream = TlsConnector::from(tls).connect(name, stream).await;
-        request(stream.map_err(|source| HttpError::Tls { host: host.to_owned(), source })?, url, from).await
+        request(
+            stream.map_err(|source| HttpError::Tls { host: host.to_owned(), source })?,
+            url,
+            from,
+            headers,
+        )
+        .await
     }
 }
 
@@ -253,6 +304,7 @@ async fn request(
     stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
     url: &Url,
     from: u64,
+    headers: &HeaderMap,
 ) -> Result<Response<Incoming>, HttpError> {
     let broken = |source| HttpError::Broken { url: url.to_string(), source };
     let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await.map_err(broken)?;
@@ -265,6 +317,9 @@ async fn request(
         .header(HOST, host)
         .header(USER_AGENT, proxy::USER_AGENT)
         .header(ACCEPT_ENCODING, "identity");
+    for (name, value) in headers {
+        request = request.header(name, value);
+    }
     if from > 0 {
         request = request.header(RANGE, format!("bytes={from}-"));
     }
@@ -322,6 +377,18 @@ fn range_of(text: &str) -> Option<(u64, Option<u64>)> {
 }
 
 impl FileResponse {
+    /// Reads the whole body into memory, unless it has more than `max` bytes.
+    pub async fn bytes(mut self, what: &'static str, max: usize) -> Result<Vec<u8>, HttpError> {
+        let mut bytes = Vec::new();
+        while let Some(piece) = self.next().await? {
+            if bytes.len() + piece.len() > max {
+                return Err(HttpError::TooLarge { url: self.url.to_string(), what, max: max as u64 });
+            }
+            bytes.extend_from_slice(&piece);
+        }
+        Ok(bytes)
+    }
+
     /// Returns the next chunk of the body, or `None` at its end.
     ///
     /// # Errors

@@ -12,7 +12,8 @@
 //! Invariants:
 //! - A file gets its final name only after its checksum has matched the published one.
 //! - No download connects to an address that [`address`] refuses, whichever DNS name or redirect leads to it. The
-//!   administrator's [`proxy`] may itself have any address, but is never asked for a refused one.
+//!   administrator's [`proxy`] may itself have any address, but is never asked for a refused one. A container registry that an
+//!   administrator has added is exempt.
 //! - Server responses are bounded: the size of lists in memory and of images on disk, the number of redirects, and the
 //!   idle time.
 //!
@@ -38,8 +39,8 @@ pub mod tls;
 
 pub use dial::{Connection, Dial, DialError, Resolver};
 pub use entry::{Catalogue, CatalogueError, Signature, System};
-pub use fetch::{FetchError, Fetched, Fetcher, IMAGE_BYTES_MAX};
-pub use http::HttpError;
+pub use fetch::{FREE_BYTES_MIN, FetchError, Fetched, Fetcher, IMAGE_BYTES_MAX};
+pub use http::{FileResponse, Http, HttpError, Refusal};
 pub use local_image::{LocalImage, LocalImageError};
 pub use proof::Proof;
 pub use remote_file::{FilePart, RemoteFile, RemoteFileError};

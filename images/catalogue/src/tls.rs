@@ -53,6 +53,28 @@ pub fn check_ca(pem: &str) -> Result<Vec<CertificateDer<'static>>, TlsError> {
     }
 }
 
+/// Loads this host's CAs, except those that are too old to parse; every system trust store has some.
+pub(crate) fn host_roots() -> RootCertStore {
+    let mut roots = RootCertStore::empty();
+    roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+    roots
+}
+
+/// Returns settings that trust `roots` and the certificates in `ca_pem`.
+pub(crate) fn client_config(mut roots: RootCertStore, ca_pem: &str) -> Result<Arc<ClientConfig>, TlsError> {
+    let own = check_ca(ca_pem)?;
+    roots.add_parsable_certificates(own.clone());
+    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let standard = WebPkiServerVerifier::builder_with_provider(roots.into(), provider.clone()).build();
+    let standard = standard.map_err(|_| TlsError::NoRoots)?;
+    let config = ClientConfig::builder_with_provider(provider)
+        .with_safe_default_protocol_versions()?
+        .dangerous()
+        .with_custom_certificate_verifier(Arc::new(Verifier { standard, own }))
+        .with_no_client_auth();
+    Ok(Arc::new(config))
+}
+
 /// The TLS settings for one server.
 pub struct Tls {
     connector: TlsConnector,
@@ -62,20 +84,10 @@ pub struct Tls {
 impl Tls {
     /// Loads this host's CAs, and adds those in `ca_pem`.
     pub fn new(url: &Url, ca_pem: &str) -> Result<Self, TlsError> {
-        let (own, mut roots) = (check_ca(ca_pem)?, RootCertStore::empty());
-        roots.add_parsable_certificates(own.clone());
-        roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
-        let standard = WebPkiServerVerifier::builder_with_provider(roots.into(), provider.clone()).build();
-        let standard = standard.map_err(|_| TlsError::NoRoots)?;
-        let config = ClientConfig::builder_with_provider(provider)
-            .with_safe_default_protocol_versions()?
-            .dangerous()
-            .with_custom_certificate_verifier(Arc::new(Verifier { standard, own }))
-            .with_no_client_auth();
+        let config = client_config(host_roots(), ca_pem)?;
         let name = url.host_str().unwrap_or_default().trim_matches(['[', ']']).to_owned();
         let name = ServerName::try_from(name).map_err(|error| TlsError::Io(io::Error::other(error)))?;
-        Ok(Self { connector: Arc::new(config).into(), name })
+        Ok(Self { connector: config.into(), name })
     }
 
     /// Performs the handshake on a connected stream.

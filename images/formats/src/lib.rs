@@ -66,3 +66,4 @@ pub use sparse::runs;
 pub use stream::VmdkStream;
 pub use tar::{Member, members};
 pub use target::{Draft, Target};
+pub use unpacker::Unpacker;

@@ -33,23 +33,21 @@ const DISK_BYTES_MAX: u64 = 1 << 47;
 /// Progress callback that receives the number of input bytes read so far.
 pub type Report<'a> = &'a mut dyn FnMut(u64);
 
-type Input = BufReader<File>;
-
 /// Sequential reader of a compressed file's content.
-pub struct Unpacker {
+pub struct Unpacker<R = File> {
     packing: CompressionFormat,
-    member: Option<Member>,
+    member: Option<Member<R>>,
 }
 
-enum Member {
-    Gzip(Box<GzDecoder<Input>>),
-    Xz(XzDecoder<Input>),
-    Zstd(Box<zstd::Decoder<'static, Input>>),
-    Bzip2(BzDecoder<Input>),
+enum Member<R> {
+    Gzip(Box<GzDecoder<BufReader<R>>>),
+    Xz(XzDecoder<BufReader<R>>),
+    Zstd(Box<zstd::Decoder<'static, BufReader<R>>>),
+    Bzip2(BzDecoder<BufReader<R>>),
 }
 
-impl Member {
-    fn new(packing: CompressionFormat, input: Input) -> io::Result<Self> {
+impl<R: Read> Member<R> {
+    fn new(packing: CompressionFormat, input: BufReader<R>) -> io::Result<Self> {
         Ok(match packing {
             CompressionFormat::Gzip => Self::Gzip(Box::new(GzDecoder::new(input))),
             CompressionFormat::Xz => {
@@ -73,7 +71,7 @@ impl Member {
     }
 
     /// Returns the underlying reader, positioned after this compressed stream.
-    fn rest(self) -> Input {
+    fn rest(self) -> BufReader<R> {
         match self {
             Self::Gzip(member) => member.into_inner(),
             Self::Xz(member) => member.into_inner(),
@@ -91,7 +89,34 @@ impl Unpacker {
     pub fn new(file: &File, packing: CompressionFormat) -> Result<Self, ImageError> {
         let mut file = file.try_clone()?;
         file.rewind()?;
-        let member = Member::new(packing, BufReader::with_capacity(INPUT_BYTES, file))?;
+        Ok(Self::of_stream(file, packing)?)
+    }
+
+    /// Returns the number of compressed bytes read so far.
+    fn position(&self) -> u64 {
+        let input = match &self.member {
+            None => return u64::MAX,
+            Some(Member::Gzip(member)) => member.get_ref(),
+            Some(Member::Xz(member)) => member.get_ref(),
+            Some(Member::Zstd(member)) => member.get_ref(),
+            Some(Member::Bzip2(member)) => member.get_ref(),
+        };
+        let mut file = input.get_ref();
+        // Ignore errors: the position is only used for a progress bar.
+        file.stream_position().unwrap_or(0)
+    }
+}
+
+impl<R: Read> Read for Unpacker<R> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        self.fill(buffer).map_err(io::Error::other)
+    }
+}
+
+impl<R: Read> Unpacker<R> {
+    /// Starts decompressing a stream.
+    pub fn of_stream(input: R, packing: CompressionFormat) -> io::Result<Self> {
+        let member = Member::new(packing, BufReader::with_capacity(INPUT_BYTES, input))?;
         Ok(Self { packing, member: Some(member) })
     }
 
@@ -118,7 +143,7 @@ impl Unpacker {
 
     /// Opens the next member (concatenated stream) of a compressed file, if any. Skips the zero padding that tapes and
     /// block devices leave between members or at the end.
-    fn following(&self, mut input: Input) -> Result<Option<Member>, ImageError> {
+    fn following(&self, mut input: BufReader<R>) -> Result<Option<Member<R>>, ImageError> {
         loop {
             let ahead = input.fill_buf()?;
             let zeros = ahead.iter().take_while(|byte| **byte == 0).count();
@@ -163,20 +188,6 @@ impl Unpacker {
             return ImageError::Hungry { packing: self.packing };
         }
         ImageError::Damaged { problem: format!("it can't be unpacked by {}: {text}", self.packing.name()) }
-    }
-
-    /// Returns the number of compressed bytes read so far.
-    fn position(&self) -> u64 {
-        let input = match &self.member {
-            None => return u64::MAX,
-            Some(Member::Gzip(member)) => member.get_ref(),
-            Some(Member::Xz(member)) => member.get_ref(),
-            Some(Member::Zstd(member)) => member.get_ref(),
-            Some(Member::Bzip2(member)) => member.get_ref(),
-        };
-        let mut file = input.get_ref();
-        // Ignore errors: the position is only used for a progress bar.
-        file.stream_position().unwrap_or(0)
     }
 }
 

@@ -79,6 +79,9 @@ struct Arguments {
     /// Download an image instead, talking to the daemon over standard input.
     #[arg(long, conflicts_with = "volume")]
     download: bool,
+    /// With --download: unpack a container image, using this directory for temporary files.
+    #[arg(long, value_name = "DIR", requires = "download")]
+    unpack: Option<PathBuf>,
     /// File descriptor of the VM's memory image that this host has retained.
     #[arg(long, requires = "kept_index_fd")]
     kept_memory_fd: Option<RawFd>,
@@ -103,6 +106,9 @@ fn main() -> ExitCode {
 }
 
 fn run(arguments: &Arguments) -> anyhow::Result<()> {
+    if let Some(work) = &arguments.unpack {
+        return download::unpack(&arguments.dir, work);
+    }
     if arguments.download {
         return download::run(&arguments.dir, &arguments.confine);
     }

@@ -3,5 +3,6 @@
 pub mod oidc;
 pub mod programs;
 pub mod proxy;
+pub mod registry;
 pub mod s3;
 pub mod web;

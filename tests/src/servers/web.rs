@@ -55,7 +55,7 @@ impl Web {
         self.state().answers.insert(path.to_owned(), answers.to_vec());
     }
 
-    /// Returns the requests received since the last call, each as `PATH` or `PATH from BYTE`.
+    /// Returns the requests received since the last call, each as `PATH [from BYTE] [with AUTHORIZATION]`.
     #[must_use]
     pub fn asked(&self) -> Vec<String> {
         std::mem::take(&mut self.state().asked)
@@ -77,7 +77,9 @@ impl Web {
         let from = range.and_then(|range| range.trim_end_matches('-').parse().ok()).unwrap_or(0);
         let answer = {
             let mut state = self.state();
-            state.asked.push(if from > 0 { format!("{path} from {from}") } else { path.clone() });
+            let asked = if from > 0 { format!("{path} from {from}") } else { path.clone() };
+            let login = request.lines().find_map(|line| line.strip_prefix("authorization: "));
+            state.asked.push(login.map(|login| format!("{asked} with {login}")).unwrap_or(asked));
             let waiting = state.answers.get_mut(&path);
             waiting.map(|waiting| if waiting.len() > 1 { waiting.remove(0) } else { waiting[0].clone() })
         };

@@ -1,6 +1,6 @@
 //! The sandboxed process's side of the download protocol.
 
-use super::wire::{DaemonReply, ProcessRequest, receive, send};
+use super::wire::{DaemonReply, ProcessRequest, PullOrder, UnpackOrder, receive, send};
 use crate::checksums::Checksum;
 use crate::dial::{Connection, Dial, DialError, Dialing};
 use crate::entry::System;
@@ -12,6 +12,7 @@ use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
 use std::sync::{Arc, Mutex, PoisonError};
 use tokio::net::TcpStream;
+use types::container::ContainerImage;
 use url::Url;
 
 /// Client through which the sandboxed process asks the daemon for connections and signature checks, and reports
@@ -30,6 +31,8 @@ pub enum Order {
     ReadAppliance(String),
     /// Pass on a file from a web server unchanged.
     Stream(RemoteFile),
+    /// Download a container image.
+    Pull(PullOrder),
 }
 
 fn unexpected(reply: &DaemonReply) -> io::Error {
@@ -73,8 +76,27 @@ impl Inside {
             DaemonReply::Uploaded { file } => Ok(Order::Read(file)),
             DaemonReply::UploadedAppliance { file } => Ok(Order::ReadAppliance(file)),
             DaemonReply::RemoteFile(file) => Ok(Order::Stream(file)),
+            DaemonReply::Pull(order) => Ok(Order::Pull(order)),
             reply => Err(unexpected(&reply)),
         }
+    }
+
+    /// Asks the daemon for the job of a process that unpacks a container image.
+    pub fn unpack_order(&self) -> io::Result<UnpackOrder> {
+        match self.ask(&ProcessRequest::System)?.0 {
+            DaemonReply::Unpack(order) => Ok(order),
+            reply => Err(unexpected(&reply)),
+        }
+    }
+
+    /// Reports that the container image with this digest is complete. No disk follows.
+    pub fn pulled(&self, digest: String) -> io::Result<()> {
+        self.tell(&ProcessRequest::Whole { bytes: 0, proof: Proof::Unproved, checksum: digest })
+    }
+
+    /// Reports that a container image's disk of size `bytes` follows.
+    pub fn unpacked(&self, bytes: u64, image: ContainerImage) -> io::Result<()> {
+        self.tell(&ProcessRequest::Unpacked { bytes, image: Box::new(image) })
     }
 
     /// Reports download progress: `have` bytes out of `of`.

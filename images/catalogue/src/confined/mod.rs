@@ -17,4 +17,4 @@ mod wire;
 
 pub use inside::{Inside, Order};
 pub use outside::{Event, Work, serve};
-pub use wire::{Piece, PieceError, read_piece, write_piece};
+pub use wire::{Piece, PieceError, PullOrder, UnpackOrder, read_piece, write_piece};

@@ -1,6 +1,6 @@
 //! The daemon's side of the download protocol.
 
-use super::wire::{DaemonReply, ProcessRequest, receive, send};
+use super::wire::{DaemonReply, ProcessRequest, PullOrder, UnpackOrder, receive, send};
 use crate::dial::{Connection, Dial, DialError};
 use crate::entry::System;
 use crate::proof::Proof;
@@ -10,6 +10,7 @@ use std::io;
 use std::os::fd::{AsFd as _, OwnedFd};
 use std::os::unix::net::UnixStream;
 use tokio::runtime::Handle;
+use types::container::ContainerImage;
 use url::Url;
 
 /// A status report from the download process.
@@ -25,6 +26,8 @@ pub enum Event {
     Failed { problem: String },
     /// The appliance has been downloaded completely; its disks follow, with the sizes in `disk_bytes`.
     Appliance { disk_bytes: Vec<u64>, warnings: Vec<String> },
+    /// A container image has been unpacked; its disk follows.
+    Unpacked { bytes: u64, image: Box<ContainerImage> },
 }
 
 /// The job that the daemon gives to a download process.
@@ -37,6 +40,10 @@ pub enum Work<'a> {
     ReadAppliance { file: &'a str },
     /// Pass on a file from a web server unchanged.
     Stream { file: &'a RemoteFile, dial: &'a dyn Dial },
+    /// Download a container image.
+    Pull { order: &'a PullOrder, dial: &'a dyn Dial },
+    /// Unpack a container image. The process gets no network connection.
+    Unpack(&'a UnpackOrder),
 }
 
 /// Serves the requests of a download process, blocking until the process closes its socket.
@@ -57,6 +64,8 @@ pub fn serve(
                     DaemonReply::System(Box::new((*system).clone()), known.map(str::to_owned))
                 }
                 Work::Stream { file, .. } => DaemonReply::RemoteFile((*file).clone()),
+                Work::Pull { order, .. } => DaemonReply::Pull((*order).clone()),
+                Work::Unpack(order) => DaemonReply::Unpack((*order).clone()),
                 Work::Read { file } => DaemonReply::Uploaded { file: (*file).to_owned() },
                 Work::ReadAppliance { file } => DaemonReply::UploadedAppliance { file: (*file).to_owned() },
             },
@@ -87,6 +96,10 @@ pub fn serve(
                 tell(Event::Appliance { disk_bytes, warnings });
                 DaemonReply::Done
             }
+            ProcessRequest::Unpacked { bytes, image } => {
+                tell(Event::Unpacked { bytes, image });
+                DaemonReply::Done
+            }
             ProcessRequest::Unchanged => {
                 tell(Event::Unchanged);
                 DaemonReply::Done
@@ -103,7 +116,7 @@ pub fn serve(
 
 async fn connected(work: &Work<'_>, url: &Url, from: u64) -> Result<(OwnedFd, bool), DialError> {
     let refused = |problem: String| DialError::Outside { problem, may_pass: false };
-    let (Work::Fetch { dial, .. } | Work::Stream { dial, .. }) = work else {
+    let (Work::Fetch { dial, .. } | Work::Stream { dial, .. } | Work::Pull { dial, .. }) = work else {
         return Err(refused("an image that was uploaded needs no connection".to_owned()));
     };
     let Connection { stream, is_requested } = dial.dial(url, from).await?;

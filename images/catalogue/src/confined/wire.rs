@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use std::io::{self, IoSlice, IoSliceMut, Read, Write};
 use std::os::fd::{AsRawFd as _, BorrowedFd, FromRawFd as _, OwnedFd, RawFd};
 use std::os::unix::net::UnixStream;
+use types::{backup::SecretText, container::ContainerImage};
 use url::Url;
 
 /// Maximum size of a message. The largest one holds a checksum list, its signature and a key, as text.
@@ -39,6 +40,8 @@ pub enum ProcessRequest {
     Failed { problem: String },
     /// Reports that the OVF appliance has all its files, and gives the size of each disk whose data is sent next.
     Appliance { disk_bytes: Vec<u64>, warnings: Vec<String> },
+    /// Reports that a container image has been unpacked into a disk of size `bytes`, whose data is sent next.
+    Unpacked { bytes: u64, image: Box<ContainerImage> },
 }
 
 /// The daemon's reply to a request of the download process.
@@ -70,6 +73,32 @@ pub enum DaemonReply {
     },
     /// Tells the download process to pass on a file from a web server unchanged.
     RemoteFile(RemoteFile),
+    Pull(PullOrder),
+    Unpack(UnpackOrder),
+}
+
+/// A container image to download, with the settings of its registry.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct PullOrder {
+    pub reference: String,
+    /// The digest that the pool already has; empty if it has none.
+    pub known_digest: String,
+    /// Empty for an anonymous pull.
+    pub user: String,
+    pub password: SecretText,
+    pub plain_http: bool,
+    pub ca_pem: String,
+}
+
+/// A container image to unpack from the process's directory.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub enum UnpackOrder {
+    /// The files of a complete pull.
+    Pulled,
+    /// The output of `docker save` or an OCI archive. `image` selects one of several images.
+    Archive { file: String, image: String },
+    /// A root archive.
+    Root { file: String },
 }
 
 /// Sends a message, optionally with a file descriptor attached.

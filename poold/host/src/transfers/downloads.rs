@@ -8,7 +8,7 @@
 use crate::supervisor::{Launch, Privilege};
 use crate::transfers::exports::CHUNK_QUEUE_LEN;
 use crate::transfers::uploads::CompleteUpload;
-use catalogue::confined::{self, Event, Work, read_piece};
+use catalogue::confined::{self, Event, PullOrder, UnpackOrder, Work, read_piece};
 use catalogue::{Proof, RemoteFile, Resolver, System};
 use poold_core::context::NodeContext;
 use poold_core::status::detailed;
@@ -31,7 +31,7 @@ const UID: u32 = 0x7100_0000;
 const EVENT_QUEUE_LEN: usize = 16;
 
 /// Error message for a download process that exits without reporting a cause.
-const ENDED: &str = "its process exited; see the poold log for the cause";
+pub(super) const ENDED: &str = "its process exited; see the poold log for the cause";
 
 /// The phrase that names an uploaded appliance in error messages.
 const APPLIANCE: &str = "the uploaded appliance";
@@ -50,7 +50,7 @@ pub struct Downloads {
 
 /// A running download, or the parsing of an uploaded file.
 pub struct Download {
-    events: mpsc::Receiver<Event>,
+    pub(super) events: mpsc::Receiver<Event>,
     disk: Option<ChildStdout>,
     /// The download process, which is killed when this is dropped.
     _process: Process,
@@ -60,7 +60,7 @@ pub struct Download {
 }
 
 /// The input from which a download process produces disks: a catalogue image to fetch, or an uploaded file.
-enum Subject {
+pub(super) enum Subject {
     Fetched {
         system: Box<System>,
         known: Option<String>,
@@ -79,6 +79,16 @@ enum Subject {
     Appliance {
         file: String,
     },
+    /// A container image in a registry.
+    Pull {
+        order: PullOrder,
+        resolver: Resolver,
+    },
+    /// A container image in the process's directory, which is unpacked in `work`.
+    Unpack {
+        order: UnpackOrder,
+        work: PathBuf,
+    },
 }
 
 impl Subject {
@@ -90,6 +100,8 @@ impl Subject {
             Self::Remote { file, resolver } => Work::Stream { file, dial: resolver },
             Self::Uploaded { file } => Work::Read { file },
             Self::Appliance { file } => Work::ReadAppliance { file },
+            Self::Pull { order, resolver } => Work::Pull { order, dial: resolver },
+            Self::Unpack { order, .. } => Work::Unpack(order),
         }
     }
 }
@@ -150,7 +162,7 @@ impl Downloads {
         known: Option<String>,
     ) -> Result<Download, Status> {
         let subject = |resolver| Subject::Fetched { system: Box::new(system.clone()), known, resolver };
-        self.download(context, format!("the image of {}", system.name), &folder_of(&system.name), subject)
+        self.download(context, format!("the image of {}", system.name), folder_of(&system.name), subject)
     }
 
     /// Starts streaming a file from a web server. Its bytes arrive in order, as the parts of one disk.
@@ -163,11 +175,11 @@ impl Downloads {
         Ok(Download { spent: None, ..self.download(context, REMOTE_FILE.to_owned(), ".streams", subject)? })
     }
 
-    fn download(
+    pub(super) fn download(
         &self,
         context: &NodeContext,
         object: String,
-        folder: &str,
+        folder: impl AsRef<Path>,
         subject: impl FnOnce(Resolver) -> Subject,
     ) -> Result<Download, Status> {
         let (state, folder) = (context.consensus.local(), self.folder.join(folder));
@@ -186,7 +198,11 @@ impl Downloads {
     /// # Errors
     /// Fails if the process can't be started.
     pub fn read(&self, upload: &CompleteUpload) -> Result<Download, Status> {
-        self.read_upload(upload, "the uploaded image", Subject::Uploaded { file: upload.file().to_owned() })
+        self.read_folder(
+            upload.folder(),
+            "the uploaded image",
+            Subject::Uploaded { file: upload.file().to_owned() },
+        )
     }
 
     /// Starts parsing an uploaded appliance. Continue with [`Download::appliance`].
@@ -194,16 +210,16 @@ impl Downloads {
     /// # Errors
     /// Fails if the process can't be started.
     pub fn read_appliance(&self, upload: &CompleteUpload) -> Result<Download, Status> {
-        self.read_upload(upload, APPLIANCE, Subject::Appliance { file: upload.file().to_owned() })
+        self.read_folder(upload.folder(), APPLIANCE, Subject::Appliance { file: upload.file().to_owned() })
     }
 
-    fn read_upload(
+    pub(super) fn read_folder(
         &self,
-        upload: &CompleteUpload,
+        folder: &Path,
         object: &str,
         subject: Subject,
     ) -> Result<Download, Status> {
-        let (object, begun) = (object.to_owned(), self.spawn(upload.folder(), subject));
+        let (object, begun) = (object.to_owned(), self.spawn(folder, subject));
         let (events, mut process) = begun.map_err(|error| unreadable(&object, &error.to_string()))?;
         let disk = process.0.stdout.take();
         Ok(Download { events, disk, _process: process, spent: None, object })
@@ -213,6 +229,9 @@ impl Downloads {
         let (here, there) = UnixStream::pair()?;
         let mut command = Command::new(&self.launch.binary);
         command.arg("--dir").arg(folder).arg("--download");
+        if let Subject::Unpack { work, .. } = &subject {
+            command.arg("--unpack").arg(work);
+        }
         if self.launch.privilege == Privilege::Root {
             command.args(["--uid", &UID.to_string()]);
         }
@@ -257,7 +276,7 @@ impl Download {
             }
             Some(Event::Unchanged) => Ok(DownloadEvent::Unchanged),
             Some(Event::Failed { problem }) => Err(self.failed(&problem)),
-            Some(Event::Appliance { .. }) | None => Err(self.failed(ENDED)),
+            Some(Event::Appliance { .. } | Event::Unpacked { .. }) | None => Err(self.failed(ENDED)),
         }
     }
 
@@ -269,9 +288,7 @@ impl Download {
         match self.events.recv().await {
             Some(Event::Appliance { disk_bytes, warnings }) => Ok((disk_bytes, warnings)),
             Some(Event::Failed { problem }) => Err(self.failed(&problem)),
-            Some(Event::Reached { .. } | Event::Whole { .. } | Event::Unchanged) | None => {
-                Err(self.failed(ENDED))
-            }
+            _ => Err(self.failed(ENDED)),
         }
     }
 
@@ -325,7 +342,7 @@ impl Download {
     fn why(&mut self, seen: &io::Error) -> Status {
         let said = std::iter::from_fn(|| self.events.blocking_recv()).find_map(|event| match event {
             Event::Failed { problem } => Some(problem),
-            Event::Reached { .. } | Event::Whole { .. } | Event::Unchanged | Event::Appliance { .. } => None,
+            _ => None,
         });
         self.failed(&said.unwrap_or_else(|| seen.to_string()))
     }

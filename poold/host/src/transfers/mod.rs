@@ -3,17 +3,21 @@
 mod appliances;
 mod boot_check;
 mod clones;
+mod containers;
 mod damage;
 mod downloads;
 mod exports;
 mod imports;
 mod machine_choice;
 mod uploads;
+mod work_folders;
 
 pub use appliances::{ImportedVm, ImportedVms};
+pub use containers::{ContainerImages, Unpacked};
 pub use downloads::{Download, DownloadEvent, Downloads};
 pub use exports::{PartStream, VolumeTransfers};
 pub use imports::{Imported, new_template};
 pub use uploads::{CompleteUpload, PIECE_BYTES_MAX, UploadError, Uploads};
+pub use work_folders::WorkFolder;
 
 pub(crate) use exports::{CHUNK_QUEUE_LEN, forward_and_write};

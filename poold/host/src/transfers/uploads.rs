@@ -10,7 +10,7 @@
 //! Invariants: each upload is bounded by the size that its first chunk announces; all uploads together are bounded in
 //! number and by the free space not yet reserved for others. An upload without progress for a day is removed.
 
-use catalogue::IMAGE_BYTES_MAX;
+use catalogue::{FREE_BYTES_MIN, IMAGE_BYTES_MAX};
 use nix::sys::statvfs::statvfs;
 use std::fs::{self, File, TryLockError};
 use std::io;
@@ -26,14 +26,11 @@ pub const PIECE_BYTES_MAX: usize = 16 << 20;
 /// Maximum number of concurrent uploads.
 const UPLOADS_MAX: usize = 16;
 
-/// Free space that uploads must leave on the disk, which also holds the Raft log and the logs of VMs.
-const FREE_BYTES_MIN: u64 = 1 << 30;
-
 /// Time without progress after which an upload expires. Long enough to resume the next morning.
-const IDLE_MAX: Duration = Duration::from_secs(24 * 3600);
+pub(super) const IDLE_MAX: Duration = Duration::from_secs(24 * 3600);
 
 /// Interval between scans for expired uploads.
-const EXPIRY_INTERVAL: Duration = Duration::from_secs(600);
+pub(super) const EXPIRY_INTERVAL: Duration = Duration::from_secs(600);
 
 /// Allowed length of an upload ID.
 const ID_LETTERS: std::ops::RangeInclusive<usize> = 8..=64;

@@ -18,7 +18,7 @@ use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, chown, symlink};
 use std::path::{Path, PathBuf};
 use std::{env, fs, io};
 
-const SYSTEM: [&str; 7] =
+pub(super) const SYSTEM: [&str; 7] =
     ["/usr", "/bin", "/lib", "/lib64", "/etc/ld.so.cache", "/etc/alternatives", "/etc/crypto-policies"];
 const DEVICES: [&str; 3] = ["/dev/kvm", "/dev/null", "/dev/urandom"];
 /// The working directory in the jail. Ubuntu's AppArmor profile of swtpm allows few others.
@@ -68,8 +68,18 @@ fn build_root(root: &Path, readable: &[PathBuf], uid: u32) -> io::Result<()> {
         fs::create_dir(root.join(name))?;
     }
     chown(root.join(WORK), Some(uid), Some(uid))?;
+    bind_read_only(root, readable)?;
+    for device in DEVICES.iter().map(Path::new).filter(|device| device.exists()) {
+        mknod(&inside(device), SFlag::S_IFCHR, Mode::S_IRUSR | Mode::S_IWUSR, device.metadata()?.rdev())?;
+        chown(inside(device), Some(uid), Some(uid))?;
+    }
+    Ok(mount(Some("proc"), &root.join("proc"), Some("proc"), harmless | MsFlags::MS_NODEV, NOTHING)?)
+}
+
+/// Makes the host's paths appear at the same places below `root`.
+pub(super) fn bind_read_only(root: &Path, readable: &[PathBuf]) -> io::Result<()> {
     for path in readable {
-        let to = inside(path);
+        let to = root.join(path.strip_prefix("/").unwrap_or(path));
         if let Ok(target) = fs::read_link(path) {
             symlink(target, to)?;
             continue;
@@ -83,9 +93,5 @@ fn build_root(root: &Path, readable: &[PathBuf], uid: u32) -> io::Result<()> {
         let read_only = MsFlags::MS_RDONLY | MsFlags::MS_NOSUID | MsFlags::MS_NODEV;
         mount(NOTHING, &to, NOTHING, MsFlags::MS_BIND | MsFlags::MS_REMOUNT | read_only, NOTHING)?;
     }
-    for device in DEVICES.iter().map(Path::new).filter(|device| device.exists()) {
-        mknod(&inside(device), SFlag::S_IFCHR, Mode::S_IRUSR | Mode::S_IWUSR, device.metadata()?.rdev())?;
-        chown(inside(device), Some(uid), Some(uid))?;
-    }
-    Ok(mount(Some("proc"), &root.join("proc"), Some("proc"), harmless | MsFlags::MS_NODEV, NOTHING)?)
+    Ok(())
 }

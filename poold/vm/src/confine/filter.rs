@@ -160,6 +160,25 @@ pub(super) fn install() -> Result<(), ConfineError> {
     Ok(())
 }
 
+/// Installs a filter for a process that runs a program of the host, and needs `more` calls but no new socket. Other
+/// calls fail with ENOSYS, since the program's calls vary with its version.
+pub(super) fn install_for_program(more: &[c_long]) -> Result<(), ConfineError> {
+    let mut rules: BTreeMap<_, _> = narrowed().map_err(Error::Backend)?.into_iter().collect();
+    rules.extend(ALWAYS_ALLOWED.iter().chain(more).map(|call| (*call, Vec::new())));
+    rules.retain(|call, _| ![libc::SYS_socket, libc::SYS_clone3, libc::SYS_userfaultfd].contains(call));
+    let namespaces = libc::CLONE_NEWUSER
+        | libc::CLONE_NEWNS
+        | libc::CLONE_NEWNET
+        | libc::CLONE_NEWPID
+        | libc::CLONE_NEWIPC
+        | libc::CLONE_NEWUTS
+        | libc::CLONE_NEWCGROUP;
+    let plain = masked(0, namespaces.unsigned_abs().into(), 0).and_then(|flags| all(vec![flags]));
+    rules.insert(libc::SYS_clone, vec![plain.map_err(Error::Backend)?]);
+    let missing = SeccompAction::Errno(libc::ENOSYS.unsigned_abs());
+    Ok(apply_filter(&program(rules, missing, SeccompAction::Allow)?)?)
+}
+
 fn program(
     rules: BTreeMap<i64, Vec<Rule>>,
     otherwise: SeccompAction,

@@ -67,7 +67,7 @@ fn hand_over(dir: &Path, uid: u32) -> io::Result<()> {
 }
 
 /// Bind-mounts `from` at `to` with `nosuid`, `nodev` and `noexec`.
-fn bind(from: &Path, to: &Path, more: MsFlags) -> Result<(), ConfineError> {
+pub(super) fn bind(from: &Path, to: &Path, more: MsFlags) -> Result<(), ConfineError> {
     mount(Some(from), to, NOTHING, MsFlags::MS_BIND, NOTHING).map_err(refused("bind a directory"))?;
     let harmless = MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC;
     let flags = MsFlags::MS_BIND | MsFlags::MS_REMOUNT | harmless | more;

@@ -11,6 +11,7 @@
 //!   far as the kernel supports this. Needs no privilege.
 //! - [`filter`]: seccomp allowlist. Any other system call terminates the process, and its number is logged.
 //! - [`emulator`]: the separate sandbox of QEMU and swtpm.
+//! - [`unpacker`]: the separate sandbox in which container images are unpacked.
 //!
 //! Invariants: the sandbox can't be undone (`no_new_privs`), and it is in force before the first byte from a guest, a
 //! peer or the daemon is read. Devices, taps, the log, the lock and UDP sockets with large buffers are file descriptors
@@ -24,6 +25,7 @@ mod filter;
 mod jail;
 mod landlock;
 mod limits;
+pub mod unpacker;
 
 #[cfg(test)]
 mod tests;

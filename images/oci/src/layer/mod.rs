@@ -1,0 +1,10 @@
+//! Applies layers to a folder, as the OCI image specification's "Image Layer Filesystem Changeset" describes.
+
+mod attributes;
+mod paths;
+mod reader;
+mod tree;
+
+pub use paths::resolve;
+pub use reader::{Kind, Reader};
+pub use tree::Tree;

@@ -1,0 +1,71 @@
+//! Resolves an image's paths as if its folder were the root. All results are relative to that folder.
+
+use crate::error::{ImageError, Result};
+use crate::limits::{DEPTH_MAX, LINKS_MAX, PATH_BYTES_MAX};
+use std::fs;
+use std::path::{Component, Path, PathBuf};
+
+pub fn check_length(path: &Path) -> Result<()> {
+    let is_short = path.as_os_str().len() <= PATH_BYTES_MAX && path.iter().count() <= DEPTH_MAX;
+    if is_short { Ok(()) } else { Err(ImageError::PathTooLong) }
+}
+
+/// Removes the leading slash and each `.` from an entry's path.
+pub fn relative(path: &Path) -> Result<PathBuf> {
+    check_length(path)?;
+    if path.components().any(|part| part == Component::ParentDir) {
+        return Err(ImageError::ParentInPath);
+    }
+    Ok(path.components().filter(|part| matches!(part, Component::Normal(_))).collect())
+}
+
+pub fn leaves_root(target: &Path) -> ImageError {
+    ImageError::LinkLeavesRoot { target: target.display().to_string() }
+}
+
+pub fn no_target(target: &Path) -> ImageError {
+    ImageError::LinkTarget { target: target.display().to_string() }
+}
+
+/// Refuses a symbolic link in `folder` whose target climbs above the root.
+pub fn check_target(folder: &Path, target: &Path) -> Result<()> {
+    let depth = target.components().try_fold(folder.iter().count(), |depth, part| match part {
+        Component::ParentDir => depth.checked_sub(1),
+        Component::Normal(_) => Some(depth + 1),
+        Component::CurDir => Some(depth),
+        Component::RootDir | Component::Prefix(_) => Some(0),
+    });
+    depth.map(drop).ok_or_else(|| leaves_root(target))
+}
+
+/// Returns `path` without symbolic links. Its end need not exist, but the target of each link must.
+pub fn resolve(root: &Path, path: &Path) -> Result<PathBuf> {
+    walk(root, PathBuf::new(), path, &mut 0)
+}
+
+fn walk(root: &Path, mut at: PathBuf, path: &Path, links: &mut usize) -> Result<PathBuf> {
+    use std::io::ErrorKind::{InvalidInput, NotADirectory, NotFound};
+    for part in path.components() {
+        match part {
+            Component::CurDir => {}
+            Component::RootDir | Component::Prefix(_) => at.clear(),
+            Component::ParentDir => at = at.parent().ok_or_else(|| leaves_root(path))?.to_owned(),
+            Component::Normal(name) => match fs::read_link(root.join(&at).join(name)) {
+                Ok(_) if *links == LINKS_MAX => return Err(ImageError::LinkLoop),
+                Ok(target) => {
+                    *links += 1;
+                    check_length(&target)?;
+                    at = walk(root, at, &target, links)?;
+                    if !root.join(&at).exists() {
+                        return Err(no_target(&target));
+                    }
+                }
+                Err(error) if matches!(error.kind(), InvalidInput | NotFound | NotADirectory) => {
+                    at.push(name)
+                }
+                Err(error) => return Err(error.into()),
+            },
+        }
+    }
+    Ok(at)
+}
