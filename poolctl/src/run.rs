@@ -118,6 +118,7 @@ async fn dispatch(noun: Noun, session: &mut Session) -> Result<(), Failure> {
         Noun::Web(arguments) => web::run(arguments, session).await,
         Noun::Task(command) => task::run(command, session).await,
         Noun::Event(command) => event::run(command, session).await,
+        Noun::Registry(command) => container::registry::run(command, session).await,
         Noun::Notification(command) => notification::run(command, session).await,
         Noun::Alert(command) => alert::run(command, session).await,
         Noun::Apply(arguments) => apply::run(arguments, session).await,

@@ -46,6 +46,7 @@ use poold_api::placement::affinity::GroupApi;
 use poold_api::placement::balancer;
 use poold_api::placement::clusters::ClusterApi;
 use poold_api::template::catalogue;
+use poold_api::template::containers::{ContainerImageApi, RegistryApi};
 use poold_api::template::images::ImageApi;
 use poold_api::template::service::TemplateApi;
 use poold_api::template::uploads::{UploadApi, UploadEndpoint};
@@ -64,7 +65,7 @@ use poold_host::network::Networks;
 use poold_host::replica::ReplicaError;
 use poold_host::supervisor::{Ability, Gate, Launch, Privilege, ProcessError, Supervisor};
 use poold_host::time_series::Meter;
-use poold_host::transfers::{Uploads, VolumeTransfers};
+use poold_host::transfers::{ContainerImages, Uploads, VolumeTransfers};
 use poold_host::workloads::Executor;
 use poold_host::{backup, evacuation, images, lease, replica, workloads};
 use proto::v1::{
@@ -82,12 +83,13 @@ use proto::{
         backup_target_service_server::BackupTargetServiceServer,
         check_agent_service_server::CheckAgentServiceServer, check_service_server::CheckServiceServer,
         cluster_service_server::ClusterServiceServer, console_service_server::ConsoleServiceServer,
-        disk_service_server::DiskServiceServer, event_service_server::EventServiceServer,
-        figures_service_server::FiguresServiceServer, group_service_server::GroupServiceServer,
-        host_system_service_server::HostSystemServiceServer, image_service_server::ImageServiceServer,
-        lease_service_server::LeaseServiceServer, live_service_server::LiveServiceServer,
-        metadata_service_server::MetadataServiceServer, migration_service_server::MigrationServiceServer,
-        network_service_server::NetworkServiceServer, recovery_service_server::RecoveryServiceServer,
+        container_image_service_server::ContainerImageServiceServer, disk_service_server::DiskServiceServer,
+        event_service_server::EventServiceServer, figures_service_server::FiguresServiceServer,
+        group_service_server::GroupServiceServer, host_system_service_server::HostSystemServiceServer,
+        image_service_server::ImageServiceServer, lease_service_server::LeaseServiceServer,
+        live_service_server::LiveServiceServer, metadata_service_server::MetadataServiceServer,
+        migration_service_server::MigrationServiceServer, network_service_server::NetworkServiceServer,
+        recovery_service_server::RecoveryServiceServer, registry_service_server::RegistryServiceServer,
         session_service_server::SessionServiceServer, snapshot_service_server::SnapshotServiceServer,
         ssh_key_service_server::SshKeyServiceServer, support_service_server::SupportServiceServer,
         task_service_server::TaskServiceServer, template_service_server::TemplateServiceServer,
@@ -221,6 +223,7 @@ pub async fn run(mut context: NodeContext, metrics_port: Option<TcpListener>) ->
         .add_service(BackupServiceServer::new(BackupApi(targets.clone())))
         .add_service(BackupTargetServiceServer::new(BackupTargetApi(targets.clone())))
         .add_service(BackupAgentServiceServer::new(BackupAgentApi(targets)))
+        .add_service(ContainerImageServiceServer::new(ContainerImageApi(copies.clone(), uploads.clone())))
         .add_service(UploadEndpoint::new(uploads.clone()))
         .add_service(UploadServiceServer::new(UploadApi::new(
             copies.clone(),
@@ -252,6 +255,7 @@ pub async fn run(mut context: NodeContext, metrics_port: Option<TcpListener>) ->
         tasks.spawn(networks.run(supervisor.clone()));
         tasks.spawn(copies.clone().watch_damage());
         tasks.spawn(backups.run());
+        tasks.spawn(ContainerImages::expire(copies.clone()));
         tasks.spawn(catalogue::keep_updated(copies));
         tasks.spawn(poold_host::facts::watch_ability(context.clone(), supervisor.clone(), ability));
         tasks.spawn(poold_host::facts::watch_qemu(context.clone()));
@@ -290,6 +294,7 @@ fn routes(
         .add_service(EventServiceServer::new(EventApi::new(context.clone())))
         .add_service(AlertServiceServer::new(AlertApi::new(context.clone())))
         .add_service(NotificationServiceServer::new(NotificationApi::new(context.clone())))
+        .add_service(RegistryServiceServer::new(RegistryApi(context.clone())))
         .add_service(SilenceServiceServer::new(SilenceApi::new(context.clone())))
         .add_service(FiguresServiceServer::new(TimeSeriesApi::new(context.clone(), agents.clone())))
         .add_service(LiveServiceServer::new(LiveApi::new(

@@ -109,8 +109,15 @@ const GUEST_TOOLS: [(&str, &str); 5] = [
     ("strip", "binutils"),
 ];
 
-/// Tools that build container images.
-const IMAGE_TOOLS: [(&str, &str); 2] = [("umoci", "umoci"), ("skopeo", "skopeo")];
+/// Tools that build and serve container images.
+const IMAGE_TOOLS: [(&str, &str); 6] = [
+    ("umoci", "umoci"),
+    ("skopeo", "skopeo"),
+    ("docker-registry", "docker-registry"),
+    ("setcap", "libcap2-bin"),
+    ("xz", "xz-utils"),
+    ("bzip2", "bzip2"),
+];
 
 /// Tools for every package format. Debian's tools are listed separately, because the tarball can be built without them.
 const PACKAGE_TOOLS: [(&str, &str); 2] = [("strip", "binutils"), ("gzip", "gzip")];

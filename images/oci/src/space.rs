@@ -13,6 +13,8 @@ pub const BLOCK_BYTES: u64 = 4096;
 pub const BUFFER_BYTES: usize = 256 << 10;
 /// The free space is checked after this many bytes, since other processes use it too.
 const CHECK_BYTES: u64 = 8 << 20;
+/// With less free space, a block store on the same disk throttles its guests.
+const FREE_PERCENT_MIN: u64 = 10;
 /// More than the files that can be created between two checks.
 const FREE_INODES_MIN: u64 = 2 * CHECK_BYTES / BLOCK_BYTES;
 
@@ -32,7 +34,12 @@ impl Space {
     /// Fails unless `bytes` fit beside the reserve.
     pub fn require(&self, bytes: u64) -> Result<()> {
         let disk = rustix::fs::statvfs(&self.folder)?;
-        let (needed, free) = (bytes + FREE_BYTES_MIN, disk.f_bavail.saturating_mul(disk.f_frsize));
+        let capacity =
+            (disk.f_blocks.saturating_sub(disk.f_bfree) + disk.f_bavail).saturating_mul(disk.f_frsize);
+        let (needed, free) = (
+            bytes + FREE_BYTES_MIN.max(capacity / 100 * FREE_PERCENT_MIN),
+            disk.f_bavail.saturating_mul(disk.f_frsize),
+        );
         if needed > free {
             return Err(ImageError::NoSpace { needed: ByteCount(needed), free: ByteCount(free) });
         }

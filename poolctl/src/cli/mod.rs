@@ -15,7 +15,7 @@ use crate::{
         },
         apply::{ApplyArguments, edit::EditArguments},
         backup::BackupCommand,
-        container::{ContainerCommand, secret::SecretCommand},
+        container::{ContainerCommand, registry::RegistryCommand, secret::SecretCommand},
         host::{HostCommand, disk::DiskCommand},
         inventory::InventoryArguments,
         migration::MigrationCommand,
@@ -149,6 +149,9 @@ pub enum Noun {
     /// Manage templates, from which VMs are created
     #[command(subcommand)]
     Template(TemplateCommand),
+    /// Manage container registries and their passwords
+    #[command(subcommand)]
+    Registry(RegistryCommand),
     /// Manage virtual machines
     #[command(subcommand)]
     Vm(VmCommand),

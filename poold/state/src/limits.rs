@@ -105,6 +105,8 @@ limits! {
     /// Maximum number of alerts per pool. When there are too many of one kind to read, the leader merges them into a
     /// summary.
     pub const ALERTS_MAX: usize = 1_000;
+    /// Container registries per pool. Each has up to 32 KiB of credentials and CAs.
+    pub const REGISTRIES_MAX: usize = 64;
     /// Notification channels per pool. Each keeps a copy of the raised alerts.
     pub const CHANNELS_MAX: usize = 16;
     /// Starts and ends of alerts in one notification, and in a channel's queue. Further ones wait for capacity.

@@ -4,6 +4,7 @@
 mod admin;
 mod appliances;
 mod automation;
+mod container_images;
 mod host;
 mod q35_imports;
 mod volume;

@@ -6,6 +6,7 @@ mod lifecycle;
 mod logs;
 mod options;
 pub(crate) mod pull;
+pub(crate) mod registry;
 mod remote;
 mod run;
 pub(crate) mod secret;
@@ -38,6 +39,13 @@ pub enum ContainerCommand {
     ///
     /// If the destination is an existing folder, the copy is created in it. Symbolic links are copied as links.
     Cp(copy::CopyArguments),
+    /// Download an image from a registry into a template, unless the pool has its current version
+    ///
+    /// Without --name, the template is deleted a week after its last container.
+    Pull(pull::PullArguments),
+    /// Import the output of `docker save`, or an OCI archive, as a template
+    #[command(visible_alias = "load")]
+    Import(pull::ImportArguments),
     #[command(flatten)]
     Lifecycle(lifecycle::LifecycleCommand),
 }
@@ -50,6 +58,8 @@ pub async fn run(command: ContainerCommand, session: &mut Session) -> Result<(),
         ContainerCommand::Logs(arguments) => logs::run(arguments, session).await,
         ContainerCommand::Exec(arguments) => exec::run(arguments, session).await,
         ContainerCommand::Cp(arguments) => copy::run(arguments, session).await,
+        ContainerCommand::Pull(arguments) => pull::pull(arguments, session).await,
+        ContainerCommand::Import(arguments) => pull::import(arguments, session).await,
         ContainerCommand::Lifecycle(command) => lifecycle::run(command, session).await,
     }
 }

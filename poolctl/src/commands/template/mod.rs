@@ -1,5 +1,6 @@
 //! The `poolctl template` commands: import, create, update and delete the templates from which VMs are provisioned.
 
+pub(crate) mod archive;
 pub(crate) mod firmware;
 pub(crate) mod image;
 mod system;
@@ -52,6 +53,10 @@ pub enum TemplateCommand {
         /// the system's image from the catalogue]
         #[arg(value_hint = ValueHint::FilePath)]
         file: Option<PathBuf>,
+        /// Root archive of a whole system, as for LXC or OpenVZ; the template's VMs are then containers
+        #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath)]
+        #[arg(conflicts_with_all = ["file", "system", "from", "catalogue", "format", "kernel"])]
+        rootfs: Option<PathBuf>,
         /// Operating system in the catalogue [default: the name of the template]
         #[arg(long, value_name = "NAME", conflicts_with = "file", value_parser = reference::name)]
         system: Option<String>,
@@ -205,7 +210,11 @@ pub async fn run(command: TemplateCommand, session: &mut Session) -> Result<(), 
         require_support(session, &v1::VmSpec { cpu_level, ..settings.pc.clone().into_spec() }).await?;
     }
     match command {
-        TemplateCommand::Import { name, file, system, from, own, format, replicas, mut settings } => {
+        TemplateCommand::Import { name, rootfs: Some(file), replicas, settings, .. } => {
+            let task = archive::import_root(&file, settings.of(name.clone()), replicas, session).await?;
+            wait_until_ready(session, &task, name, metadata).await
+        }
+        TemplateCommand::Import { name, file, system, from, own, format, replicas, mut settings, .. } => {
             settings.vcpus = settings.vcpus.or(Some(VCPUS_DEFAULT));
             settings.memory = settings.memory.or(Some(MEMORY_DEFAULT));
             let system = system.unwrap_or_else(|| name.clone());
@@ -318,10 +327,13 @@ async fn wait_until_ready(
     }
     let template = call!(session.client, TemplateServiceClient, show, TemplateRef { r#ref: name }).await?;
     let (name, number) = (&template.name, template.versions.first().map_or(1, |version| version.number));
-    let sentence = format!(
-        "template {name}@{number} created; create a VM with `poolctl vm create NAME --from {name} --ssh-key ~/.ssh/id_ed25519.pub`"
-    );
-    session.output.changed(&template, &sentence)
+    let next = match archive::image_of(&template).kind.as_str() {
+        "application" => format!("run it with `poolctl container run NAME {name}`"),
+        _ => {
+            format!("create a VM with `poolctl vm create NAME --from {name} --ssh-key ~/.ssh/id_ed25519.pub`")
+        }
+    };
+    session.output.changed(&template, &format!("template {name}@{number} created; {next}"))
 }
 
 impl Object for Template {

@@ -118,6 +118,8 @@ pub fn permits(access: Access, caller: Caller) -> bool {
 /// client tries another host.
 const DATA_CALLS: &[&str] = &[
     "/pool.v1.CheckService/Run",
+    "/pool.v1.ContainerImageService/Import",
+    "/pool.v1.ContainerImageService/Pull",
     "/pool.v1.ImageService/Fetch",
     "/pool.v1.ImageService/Import",
     // Creating a template is listed because the serving host reads the VM's disk to inspect it.

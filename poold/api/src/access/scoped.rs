@@ -15,6 +15,7 @@ const ALLOWED: Calls = &[
     ("BackupService", "Run ListRepositories List Show Restore Test Verify Files"),
     ("BackupTargetService", "List"),
     ("ClusterService", "List Show"),
+    ("ContainerImageService", "Pull Import"),
     ("ConsoleService", "Log Previous Follow Type Screen ScreenInput"),
     ("ContainerService", "Update"),
     ("EventService", "List Watch"),

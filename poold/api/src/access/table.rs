@@ -160,6 +160,8 @@ pub(super) const PUBLIC: &[(&str, Methods)] = &[
             ("CreateVm", OPERATE),
         ],
     ),
+    ("pool.v1.ContainerImageService", &[("Pull", OPERATE), ("Import", OPERATE)]),
+    ("pool.v1.RegistryService", &[("Add", ADMIN), ("List", ADMIN), ("Delete", ADMIN)]),
     (
         "pool.v1.UploadService",
         &[("Import", OPERATE), ("ReadAppliance", OPERATE), ("ImportAppliance", OPERATE)],

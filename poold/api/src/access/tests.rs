@@ -78,6 +78,7 @@ fn each_role_may_do_what_its_name_says_and_no_more() {
         let admin = of_admins
             || of_backups
             || of_disks
+            || service.ends_with("RegistryService")
             || (service.ends_with("NotificationService") && method != "List")
             || (service.ends_with("OidcService") && !joins)
             || of_members.contains(&method.as_str())

@@ -23,8 +23,9 @@ use proto::v1::{
     ListBackupTargetsRequest, ListBackupTargetsResponse, ListBackupsRequest, ListBackupsResponse,
 };
 use proto::v1::{
-    ListNotificationChannelsRequest, ListNotificationChannelsResponse, ListSilencesRequest,
-    ListSilencesResponse, NotificationChannel, Silence,
+    ListNotificationChannelsRequest, ListNotificationChannelsResponse, ListRegistriesRequest,
+    ListRegistriesResponse, ListSilencesRequest, ListSilencesResponse, NotificationChannel, Registry,
+    Silence,
 };
 use proto::v1::{ListSecretsRequest, ListSecretsResponse, Secret};
 use proto::v1::{ListSshKeysRequest, ListSshKeysResponse, SshKey};
@@ -74,6 +75,7 @@ fn id(id: u64) -> SortKey {
 lists! {
     ListAccessTokensRequest => ListAccessTokensResponse: tokens of AccessToken, |it| id(it.id);
     ListAlertsRequest => ListAlertsResponse: alerts of Alert, |it| (it.since_ms, format!("{} {}", it.alert, it.object));
+    ListRegistriesRequest => ListRegistriesResponse: registries of Registry, |it| (0, it.host.clone());
     ListNotificationChannelsRequest => ListNotificationChannelsResponse: channels of NotificationChannel, |it| (0, it.name.clone());
     ListSilencesRequest => ListSilencesResponse: silences of Silence, |it| id(it.id);
     AuditRequest => AuditResponse: records of AuditRecord, |it| (it.revision, it.object.clone());

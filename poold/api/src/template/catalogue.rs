@@ -1,6 +1,7 @@
 //! Downloads distribution cloud images to create templates and new template versions. The leader also runs automatic
 //! template updates.
 
+use super::containers::{Job, parse_reference};
 use crate::views;
 use catalogue::{Catalogue, System};
 use futures::Stream;
@@ -14,11 +15,12 @@ use poold_core::auth::Principal;
 use poold_core::clock::pool_ms;
 use poold_core::polling;
 use poold_core::status::{detailed, found};
-use poold_host::transfers::{DownloadEvent, Downloads, Imported, VolumeTransfers, new_template};
+use poold_host::transfers::{ContainerImages, DownloadEvent, Downloads, VolumeTransfers, new_template};
 use proto::CpuLevel;
 use proto::limits::volume_bytes;
 use proto::v1::{
-    FetchTemplatePart, FetchTemplateRequest, ImportVolumeHeader, RequestMeta, UpdateTemplateRequest,
+    self, ContainerImageProgress, FetchTemplatePart, FetchTemplateRequest, ImportVolumeHeader, RequestMeta,
+    Task, UpdateTemplateRequest,
 };
 use std::pin::Pin;
 use std::time::Duration;
@@ -38,9 +40,15 @@ const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// Stream of download progress messages; the last one carries the import task.
 pub type FetchStream = Pin<Box<dyn Stream<Item = Result<FetchTemplatePart, Status>> + Send>>;
 
+/// Where a template's image is published.
+enum Origin {
+    Distributor(Box<System>),
+    Registry(oci::Reference),
+}
+
 /// A request to download an image and make a template version from it.
 struct FetchJob {
-    system: System,
+    origin: Origin,
     /// The template to create. Its source image's checksum is filled in after the download.
     template: NewTemplate,
     /// Checksum of the image that the pool already has. If it still matches the published checksum, nothing is
@@ -73,7 +81,8 @@ pub async fn template(
     let entry = if catalogue.is_empty() { String::new() } else { system.to_text() };
     let source = TemplateSource { system: system.name.clone(), entry, checksum: String::new() };
     template.source = Some(Box::new(source));
-    begin(copies, principal, FetchJob { system, template, known: None, replicas, meta }, &state)
+    let origin = Origin::Distributor(Box::new(system));
+    begin(copies, principal, FetchJob { origin, template, known: None, replicas, meta }, &state)
 }
 
 /// Makes a new version of a template if its distributor has published another image.
@@ -100,9 +109,13 @@ fn update_job(state: &PoolState, template: &Template, meta: Option<RequestMeta>)
             pool_state::rejection::TemplateRejection::NotFetched { template: template.name.clone() };
         poold_core::status::rejected(&pool_state::Rejection::from(refused))
     })?;
-    let (system, cpu_level) = match source.entry.as_str() {
-        "" => system_of(&source.system, "")?,
-        entry => (System::of_text(entry).map_err(|error| Status::internal(error.to_string()))?, None),
+    let distributor = |(system, cpu_level)| (Origin::Distributor(Box::new(system)), cpu_level);
+    let (origin, cpu_level) = match source.entry.as_str() {
+        _ if spec.container.is_some() => (Origin::Registry(parse_reference(&source.system)?), None),
+        "" => distributor(system_of(&source.system, "")?),
+        entry => {
+            distributor((System::of_text(entry).map_err(|error| Status::internal(error.to_string()))?, None))
+        }
     };
     // The template may come from an older release that recorded no CPU level.
     let spec = state.with_storable_cpu_level(VmSpec { cpu_level: spec.cpu_level.or(cpu_level), ..spec });
@@ -118,7 +131,7 @@ fn update_job(state: &PoolState, template: &Template, meta: Option<RequestMeta>)
     let known = Some(source.checksum.clone());
     let template =
         NewTemplate { name: template.name.clone(), user, spec, source: Some(source), automatic: false };
-    Ok(FetchJob { system, template, known, replicas: replicas.unwrap_or(0), meta })
+    Ok(FetchJob { origin, template, known, replicas: replicas.unwrap_or(0), meta })
 }
 
 /// Starts a download and returns the stream that reports its progress to the client.
@@ -133,11 +146,8 @@ fn begin(
     let (sender, parts) = mpsc::channel(QUEUED_PARTS);
     tokio::spawn(async move {
         let work = async {
-            let Some(made) = order.run(&copies, &principal, Some(&sender)).await? else {
-                return Ok(FetchTemplatePart { unchanged: true, ..FetchTemplatePart::default() });
-            };
-            let task = Some(views::task_begun(&made.state, made.outcome)?);
-            Ok(FetchTemplatePart { task, ..FetchTemplatePart::default() })
+            let task = order.run(&copies, &principal, Some(&sender)).await?;
+            Ok(FetchTemplatePart { unchanged: task.is_none(), task, ..FetchTemplatePart::default() })
         };
         tokio::select! {
             last = work => drop(sender.send(last).await),
@@ -156,7 +166,13 @@ impl FetchJob {
         copies: &VolumeTransfers,
         principal: &Principal,
         client: Option<&mpsc::Sender<Result<FetchTemplatePart, Status>>>,
-    ) -> Result<Option<Imported>, Status> {
+    ) -> Result<Option<Task>, Status> {
+        let system = match &self.origin {
+            Origin::Distributor(system) => system,
+            Origin::Registry(reference) => {
+                return self.pull(reference, copies, principal, client.cloned()).await;
+            }
+        };
         let tell = async |part| {
             if let Some(client) = client {
                 // Ignore send errors: the caller of `run` notices by itself that the client has disconnected.
@@ -165,7 +181,7 @@ impl FetchJob {
         };
         let folder = copies.context.data_dir.join("downloads");
         let downloads = Downloads { launch: copies.supervisor.launch(), folder };
-        let mut download = downloads.begin(&copies.context, &self.system, self.known)?;
+        let mut download = downloads.begin(&copies.context, system, self.known)?;
         let size_bytes = loop {
             match download.next().await? {
                 DownloadEvent::Unchanged => return Ok(None),
@@ -187,7 +203,41 @@ impl FetchJob {
         };
         let (meta, replicas) = (self.meta, self.replicas);
         let header = ImportVolumeHeader { meta, size_bytes, replicas, ..ImportVolumeHeader::default() };
-        copies.import_fetched(principal, (header, Some(self.template)), download).await.map(Some)
+        let made = copies.import_fetched(principal, (header, Some(self.template)), download).await?;
+        views::task_begun(&made.state, made.outcome).map(Some)
+    }
+
+    /// Like [`Self::run`], for a container image.
+    async fn pull(
+        &self,
+        reference: &oci::Reference,
+        copies: &VolumeTransfers,
+        principal: &Principal,
+        client: Option<mpsc::Sender<Result<FetchTemplatePart, Status>>>,
+    ) -> Result<Option<Task>, Status> {
+        let progress = move |part: ContainerImageProgress| {
+            let (fetched_bytes, image_bytes) = (part.done_bytes, part.total_bytes);
+            if let Some(client) = client.as_ref().filter(|_| image_bytes > 0) {
+                drop(client.try_send(Ok(FetchTemplatePart {
+                    fetched_bytes,
+                    image_bytes,
+                    ..Default::default()
+                })));
+            }
+        };
+        let job = Job {
+            transfers: copies.clone(),
+            principal: principal.clone(),
+            meta: self.meta.clone(),
+            template: v1::NewTemplate { name: self.template.name.clone(), ..Default::default() },
+            // This keeps a permanent template permanent, and an expiring one expiring.
+            automatic: true,
+            replicas: self.replicas,
+            progress: Box::new(progress),
+        };
+        let last = Box::pin(job.pull(reference)).await;
+        ContainerImages(copies).clean_up().await;
+        Ok(last?.task)
     }
 }
 
@@ -228,7 +278,10 @@ async fn update(copies: &VolumeTransfers, state: &PoolState, template: &Template
     let principal = Principal::Host(copies.context.host);
     let updated = async {
         let order = update_job(state, template, None)?;
-        let address = order.system.image.clone();
+        let address = match &order.origin {
+            Origin::Distributor(system) => system.image.to_string(),
+            Origin::Registry(reference) => reference.to_string(),
+        };
         let done = order.run(copies, &principal, None).await;
         done.map_err(|status| Status::new(status.code(), format!("{address}: {}", status.message())))
     };

@@ -140,7 +140,7 @@ impl VolumeTransfers {
         principal: &Principal,
     ) -> Result<Imported, Status> {
         let mut notes = Vec::new();
-        if let Some(boot) = &boot {
+        if let Some(boot) = boot.as_ref().filter(|_| template.spec.container.is_none()) {
             if let Some(choice) = named.and_then(|named| Choice::new(&named, &template.spec, None, boot)) {
                 let (present, changes) =
                     (VmSpec { pc: None, ..template.spec }, choice.applied_to(v1::VmSpec::default()));

@@ -5,7 +5,7 @@ use super::{
     template, vm, volume,
 };
 use crate::{
-    command::{AlertCommand, Command, ImageCommand, PoolCommand},
+    command::{AlertCommand, Command, ImageCommand, PoolCommand, TemplateCommand},
     features::Feature,
     rejection::Rejection,
     state::PoolState,
@@ -60,6 +60,9 @@ impl Command {
             Self::Metadata(_) => Feature::Labels,
             Self::Host(command) => host::commands::host_feature(command),
             Self::Disk(_) => Feature::Disks,
+            Self::Template(TemplateCommand::AddRegistry { .. } | TemplateCommand::DeleteRegistry { .. }) => {
+                Feature::Containers
+            }
             Self::Template(_) => Feature::Templates,
             Self::Image(ImageCommand::CreateFirmwareImage { .. }) => Feature::Q35,
             Self::Image(_) => Feature::Base,

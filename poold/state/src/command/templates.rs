@@ -1,6 +1,6 @@
 //! Commands for templates and for creating VMs from them.
 
-use crate::state::{NewTemplate, NewVm, SeedText, TransferKey};
+use crate::state::{NewTemplate, NewVm, Registry, SeedText, TransferKey};
 use serde::{Deserialize, Serialize};
 use types::{TaskId, TemplateId, VmId, VolumeId};
 
@@ -63,6 +63,10 @@ pub enum TemplateCommand {
     },
     /// Deletes a volume that no template needs any more. Proposed by the leader.
     DropTemplateDisk { volume: VolumeId },
+    /// Adds a container registry, or replaces its settings.
+    AddRegistry { registry: Box<Registry> },
+    /// Deletes a container registry. Its images stay.
+    DeleteRegistry { host: String },
 }
 
 /// Whether the pool checks automatically for newer images of a template.

@@ -30,6 +30,7 @@ pub enum ObjectKind {
     Repository,
     Channel,
     Silence,
+    Registry,
 }
 
 impl ObjectKind {
@@ -51,6 +52,7 @@ impl ObjectKind {
             Self::Network => "network",
             Self::Cluster => "cluster",
             Self::Disk => "disk",
+            Self::Registry => "registry",
             Self::Channel => "channel",
             Self::Silence => "silence",
             Self::Template => "template",

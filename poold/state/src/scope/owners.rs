@@ -54,7 +54,9 @@ impl PoolState {
         }
     }
 
-    pub(crate) fn access_labels(&self, labels: &Labels) -> Labels {
+    /// Returns those of `labels` that decide which scopes may access an object.
+    #[must_use]
+    pub fn access_labels(&self, labels: &Labels) -> Labels {
         let access = labels.iter().filter(|(key, _)| self.settings.access_keys.contains(*key));
         access.map(|(key, value)| (key.clone(), value.clone())).collect()
     }

@@ -74,6 +74,7 @@ pub use template::record::{
     AfterProvisioning, DiskProvisioning, NewTemplate, NewVm, Product, Provisioning, Template, TemplateCopy,
     TemplateSource, TemplateVersion, template_volume_name,
 };
+pub use template::registry::Registry;
 pub use types::{AttachmentSecret, CertificateFingerprint};
 pub use vm::clone::{ClonedDisk, DiskCloning, VmCloning};
 pub use vm::record::{Desired, Intent, SeedUse, StartCause, StopMode, Vm, VmState};
@@ -200,6 +201,9 @@ pub struct PoolState {
     /// Current alerts, as recorded by the leader.
     #[serde(default, skip_serializing_if = "is_default")]
     pub alerts: Table<String, Alert>,
+    /// Container registries by host.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub registries: Table<String, Registry>,
     /// Notification channels by name.
     #[serde(default, skip_serializing_if = "is_default")]
     pub channels: Table<String, Channel>,

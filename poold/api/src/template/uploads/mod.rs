@@ -20,7 +20,8 @@ use poold_core::scope;
 use poold_core::status::{detailed, found};
 use poold_host::images::ImageStore;
 use poold_host::transfers::{
-    DownloadEvent, Downloads, Imported, PIECE_BYTES_MAX, UploadError, Uploads, VolumeTransfers, new_template,
+    CompleteUpload, DownloadEvent, Downloads, Imported, PIECE_BYTES_MAX, UploadError, Uploads,
+    VolumeTransfers, new_template,
 };
 use proto::labels::format_pairs;
 use proto::limits::{CHUNK_BYTES, volume_bytes};
@@ -97,6 +98,12 @@ async fn blocking<T: Send + 'static>(
 ) -> Result<T, Status> {
     let done = tokio::task::spawn_blocking(work).await;
     done.map_err(|panic| Status::internal(panic.to_string()))?.map_err(|error| refused(id, &error))
+}
+
+/// Locks a complete upload of the caller's scope.
+pub(super) async fn lock_upload(uploads: &Uploads, id: &str) -> Result<CompleteUpload, Status> {
+    let (uploads, stored) = (uploads.clone(), stored_id(id));
+    blocking(id, move || uploads.lock_complete(&stored)).await
 }
 
 /// HTTP service that receives upload chunks at `/upload/ID`.
@@ -216,8 +223,7 @@ impl UploadService for UploadApi {
     ) -> Result<tonic::Response<Self::ImportApplianceStream>, Status> {
         let principal = require_user(&request)?;
         let request = request.into_inner();
-        let (copies, uploads, id) = (self.copies.clone(), self.uploads.clone(), stored_id(&request.upload));
-        let upload = blocking(&request.upload, move || uploads.lock_complete(&id)).await?;
+        let (copies, upload) = (self.copies.clone(), lock_upload(&self.uploads, &request.upload).await?);
         let (sender, parts) = mpsc::channel(1);
         scope::spawn(async move {
             let imported = appliance::import(&copies, &principal, (request, upload), sender.closed()).await;
@@ -266,9 +272,7 @@ async fn import_image(
     request: ImportUploadRequest,
 ) -> Result<ImportUploadPart, Status> {
     let ImportUploadRequest { meta, upload: id, image: name, file, .. } = request;
-    let wanted = stored_id(&id);
-
-    let upload = blocking(&id, move || uploads.lock_complete(&wanted)).await?;
+    let upload = lock_upload(&uploads, &id).await?;
     let source = tokio::fs::File::open(upload.folder().join(upload.file())).await?;
     let size_bytes = source.metadata().await?.len();
     let data = futures::stream::try_unfold(source, |mut source| async move {
@@ -295,9 +299,7 @@ async fn import(
     if let Some(template) = &template {
         found(state.check_new_template(template))?;
     }
-    let (from, wanted) = (uploads.clone(), stored_id(&id));
-
-    let upload = blocking(&id, move || from.lock_complete(&wanted)).await?;
+    let upload = lock_upload(uploads, &id).await?;
     let downloads = Downloads { launch: copies.supervisor.launch(), folder: upload.folder().to_owned() };
     let mut image = downloads.read(&upload)?;
     let size_bytes = loop {

@@ -28,6 +28,8 @@ impl Change<'_> {
                 self.drop_template_copy(*template, *version)
             }
             TemplateCommand::DropTemplateDisk { volume } => self.drop_template_disk(*volume),
+            TemplateCommand::AddRegistry { registry } => self.add_registry(registry),
+            TemplateCommand::DeleteRegistry { host } => self.delete_registry(host),
         }
     }
 
@@ -65,6 +67,8 @@ pub(crate) fn describe_template(state: &PoolState, change: &TemplateCommand) -> 
             let name = state.templates.get(template).map(|template| template.name.clone());
             ("template.set", format!("template {}", name.unwrap_or_else(|| template.to_string())))
         }
+        TemplateCommand::AddRegistry { registry } => ("registry.add", format!("registry {}", registry.host)),
+        TemplateCommand::DeleteRegistry { host } => ("registry.delete", format!("registry {host}")),
         TemplateCommand::StepProvisioning { .. }
         | TemplateCommand::UpdateTemplate { .. }
         | TemplateCommand::CopyTemplate { .. }

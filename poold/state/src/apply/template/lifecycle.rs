@@ -109,6 +109,12 @@ impl Change<'_> {
     pub(crate) fn template_from_vm(&mut self, id: VmId, new: &NewTemplate) -> Applied {
         let mut template = self.checked_template(new)?;
         let vm = self.state.vm(id)?;
+        // A container's root has changed since the pull, so the image's reference must not lead to this template.
+        if let Some(container) = &mut template.spec.container {
+            container.image.reference.clear();
+            // The content has no digest, but updates must tell two such images apart.
+            container.image.digest = format!("revision:{}", self.index);
+        }
         // A template has one model for all disks, so it takes the one from which the guest is known to boot.
         if let (Some(pc), Some(first)) = (&mut template.spec.pc, vm.spec.disk_volumes().next()) {
             pc.disk_model = new.spec.disk_model(first);

@@ -5,6 +5,7 @@ mod copies;
 mod images;
 mod lifecycle;
 mod provisioning;
+mod registries;
 #[cfg(test)]
 pub(super) mod tests;
 mod updates;

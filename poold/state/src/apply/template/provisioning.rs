@@ -254,7 +254,7 @@ impl Change<'_> {
             source: new.source.clone(),
         };
         let present = self.state.templates.values().find(|template| template.name == new.name);
-        let number = present.map_or(1, |template| template.newest().number + 1);
+        let mut number = present.map_or(1, |template| template.newest().number + 1);
         let version = version(number);
         let expires_ms = new.automatic.then(|| self.time_ms.saturating_add(CONTAINER_KEEP_MS));
         match present.map(|template| template.id) {
@@ -264,7 +264,14 @@ impl Change<'_> {
                 // that the distributor's image doesn't replace it.
                 template.update_at_ms = template.update_at_ms.filter(|_| version.source.is_some());
                 template.expires_ms = template.expires_ms.and(expires_ms);
-                template.versions.push(version);
+                // Two hosts may have pulled the same image at once. The second disk is then dropped as unneeded.
+                let (newest, is_pulled) =
+                    (template.newest(), new.spec.container.is_some() && new.source.is_some());
+                if is_pulled && (&newest.source, &newest.spec) == (&new.source, &new.spec) {
+                    number = newest.number;
+                } else {
+                    template.versions.push(version);
+                }
                 if template.versions.len() > TEMPLATE_VERSIONS_MAX {
                     template.versions.remove(0);
                 }

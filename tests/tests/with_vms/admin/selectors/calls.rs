@@ -41,6 +41,8 @@ SshKeyService/Add              InvalidArgument  {"name": "laptop", "key": "none"
 SshKeyService/Delete           NotFound         {"name": "laptop"}
 UploadService/ReadAppliance    needs            {"file": "a.ova", "size_bytes": 10240}
 UploadService/Import           UPLOAD_NOT_FOUND {"upload": "of-the-admin", "volume": "taken"}
+ContainerImageService/Import   UPLOAD_NOT_FOUND {"upload": "of-the-admin"}
+ContainerImageService/Pull     BAD_IMAGE_REFERENCE {"reference": "(hidden)"}
 UploadService/ImportAppliance  UPLOAD_NOT_FOUND {"upload": "of-the-admin"}
 
 ConsoleService/Log             data             {"ref": "$-vm"}
