@@ -40,7 +40,7 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: 'a VM should run and does not, is paused for lack of disk space, has lost its network, or crashes or reboots repeatedly'
+          summary: 'a VM should run and does not, is paused for lack of disk space, has lost its network, is an unhealthy container, or crashes or reboots repeatedly'
           description: '`poolctl vm explain NAME` names the reason'
       - alert: PoolVolumeDown
         expr: 'max by (alert) (pool_alerts{alert="volume-down"}) > 0'

@@ -112,7 +112,7 @@ pub const RULES: [Rule; 26] = [
         AlertKind::VmDown,
         "vm-down",
         (Critical, 120),
-        "a VM should run and does not, is paused for lack of disk space, has lost its network, or crashes or reboots repeatedly",
+        "a VM should run and does not, is paused for lack of disk space, has lost its network, is an unhealthy container, or crashes or reboots repeatedly",
         "`poolctl vm explain NAME` names the reason",
     ),
     rule(

@@ -171,6 +171,7 @@ fn all_commands() -> impl Iterator<Item = Command> {
         .chain(samples::<UnclaimedCommand>())
         .chain(samples::<TemplateCommand>())
         .chain(samples::<AlertCommand>())
+        .chain(samples::<crate::command::ContainerCommand>())
 }
 
 #[test]

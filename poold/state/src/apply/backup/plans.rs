@@ -43,7 +43,10 @@ impl PoolState {
                     })
             }
             BackupSource::Volume(id) => self.volumes.get(&id).is_some_and(|volume| {
-                volumes.contains(&id) || (matches(&volume.metadata) && self.is_backed_up_alone(plan, volume))
+                volumes.contains(&id)
+                    || (matches(&volume.metadata)
+                        && self.is_backed_up_alone(plan, volume)
+                        && !self.is_old_root(volume))
             }),
             BackupSource::Pool => false,
         }

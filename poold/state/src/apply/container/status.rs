@@ -63,7 +63,8 @@ fn events(vm: &str, old: &ContainerStatus, new: &ContainerStatus) -> Vec<(EventK
         }
         _ => {}
     }
-    if new.problem != old.problem && !new.problem.is_empty() {
+    // The output of a failing health check may differ each time.
+    if old.problem.is_empty() && !new.problem.is_empty() {
         events.push((EventKind::VmFailed, format!("its agent reports: {}", new.problem)));
     }
     events

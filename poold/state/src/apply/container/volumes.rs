@@ -12,7 +12,7 @@ use crate::{
     spec::{CONTAINER_DISK_DEFAULT, ContainerSpec, NewMount},
     state::{NewVm, PoolState, SnapshotContainer, Table, Vm, VmCloning, Volume},
 };
-use types::{ByteCount, SnapshotId, VolumeId};
+use types::{ByteCount, SnapshotId, VolumeId, labels::Labels};
 
 /// The space that a root disk has beyond its image at least, unless its size was chosen.
 const ROOT_SPARE_BYTES: u64 = 1 << 30;
@@ -34,13 +34,23 @@ impl PoolState {
             || volume.chosen.is_some()
     }
 
-    /// Returns the replaced root disks of a container that no VM has attached since.
-    pub(crate) fn old_roots<'a>(&'a self, vm: &'a Vm) -> impl Iterator<Item = &'a Volume> {
-        vm.container
-            .old_roots
-            .keys()
-            .filter_map(|id| self.volumes.get(id))
-            .filter(|it| it.attached_to.is_none())
+    /// Returns the replaced root disks of a container that are neither attached nor given away by its `owners`.
+    pub(crate) fn old_roots<'a>(
+        &'a self,
+        vm: &'a Vm,
+        owners: &'a Labels,
+    ) -> impl Iterator<Item = &'a Volume> {
+        let roots = vm.container.old_roots.keys().filter_map(|id| self.volumes.get(id));
+        roots.filter(|it| {
+            it.attached_to.is_none() && self.access_labels(&it.metadata.labels) == self.access_labels(owners)
+        })
+    }
+
+    pub(crate) fn is_old_root(&self, volume: &Volume) -> bool {
+        volume
+            .created_with
+            .and_then(|vm| self.vms.get(&vm))
+            .is_some_and(|vm| vm.container.old_roots.contains_key(&volume.id))
     }
 
     /// Describes a container's disks for a snapshot that has just been taken.

@@ -90,7 +90,8 @@ impl Change<'_> {
         let (vm, access_keys) = (self.state.vm(id)?, self.state.settings.access_keys.clone());
         let of_snapshots = self.state.snapshots_of_vm(id).filter_map(|it| Some(it.memory.as_ref()?.volume));
         let memory: BTreeSet<_> = of_snapshots.chain(vm.memory_volume()).collect();
-        let disks: BTreeSet<_> = self.state.old_roots(vm).map(|root| root.id).chain(vm.attached()).collect();
+        let disks: BTreeSet<_> =
+            self.state.old_roots(vm, old).map(|root| root.id).chain(vm.attached()).collect();
         for volume in disks.union(&memory) {
             let Some(volume) = self.state.volumes.get_mut(volume) else { continue };
             let (is_own, had) = (

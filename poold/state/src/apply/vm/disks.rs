@@ -25,7 +25,7 @@ impl PoolState {
     pub fn own_disks<'a>(&'a self, vm: &'a Vm) -> impl Iterator<Item = &'a Volume> {
         let own = |id| self.volumes.get(&id).filter(|volume| volume.created_with == Some(vm.id));
         let firmware = vm.firmware_volume.filter(|_| vm.spec.disk_volumes().all(|disk| own(disk).is_some()));
-        let old_roots = self.old_roots(vm).map(|root| root.id);
+        let old_roots = self.old_roots(vm, &vm.metadata.labels).map(|root| root.id);
         vm.spec.disk_volumes().chain(firmware).chain(old_roots).filter_map(own)
     }
 }

@@ -133,6 +133,10 @@ impl Change<'_> {
         let wanted = vm.desired == Desired::Stopped;
         let problem = match reason {
             _ if wanted => None,
+            // No operator waits for a recovery, so a container that can't start must raise an alert.
+            StopReason::Poweroff if vm.start_cause == StartCause::Recovery => {
+                vm.container.status.start_failure()
+            }
             StopReason::Requested | StopReason::Poweroff | StopReason::PowerCut => None,
             StopReason::Crash => Some("the guest crashed".to_owned()),
             StopReason::ProcessDied => Some("its process died".to_owned()),

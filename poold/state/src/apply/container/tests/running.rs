@@ -3,6 +3,7 @@
 use super::*;
 use crate::{
     alerts::{AlertView, conditions},
+    command::HostCommand,
     limits::CONTAINER_KEEP_MS,
     reconcile::{HostAction, ObservedProcess, reconcile},
     spec::Setting,
@@ -46,6 +47,17 @@ fn an_agent_cannot_flood_the_log_and_its_last_exit_code_still_arrives() {
     assert_eq!((pool.vm_state(vm), &pool.vm(vm).container.status), ("stopped", &exited));
     pool.start(vm, None);
     assert_eq!(pool.vm(vm).container.status, ContainerStatus::default());
+}
+
+#[test]
+fn a_container_that_cannot_start_after_a_recovery_has_failed() {
+    let (mut pool, vm) = with_container();
+    pool.accept(HostCommand::HostLost { host: pool.host_of(vm).unwrap() }.into());
+    pool.plan();
+    let (phase, problem) = (ContainerPhase::Exited, "can't mount /data".into());
+    observe(&mut pool, vm, None, &ContainerStatus { phase, exit_code: Some(125), problem, ..running() });
+    pool.powers_off(vm);
+    assert_eq!(pool.vm_state(vm), "failed");
 }
 
 #[test]
