@@ -4,6 +4,7 @@
 use crate::{
     Command, Outcome,
     apply::{
+        container::tests::update,
         template::tests,
         vm::tests::clone::settle,
         volume::tests::snapshots::{done, open},
@@ -56,12 +57,13 @@ fn expectation(kind: TaskKind) -> (&'static str, Cancel) {
         TaskKind::TemplateCreate => ("template", Cancel::Ends),
         TaskKind::TemplateCopy => ("copy-template", Cancel::Ends),
         TaskKind::VmCreate => ("from-template", Cancel::Ends),
+        TaskKind::ContainerUpdate => ("update", Cancel::Ends),
         TaskKind::VolumeRewrite { kind: RewriteKind::Revert, .. } => ("revert", Cancel::Refused),
         TaskKind::VolumeRewrite { kind: RewriteKind::Clone, .. } => ("clone", Cancel::Refused),
     }
 }
 
-const NAMES: [&str; 26] = [
+const NAMES: [&str; 27] = [
     "start",
     "stop",
     "reboot",
@@ -86,6 +88,7 @@ const NAMES: [&str; 26] = [
     "template",
     "copy-template",
     "from-template",
+    "update",
     "revert",
     "clone",
 ];
@@ -229,6 +232,7 @@ fn begin_with_volume(kind: &str, pool: &mut Pool, key: TransferKey) -> TaskId {
             let template = tests::golden(pool);
             return tests::create_from(pool, template, "twin");
         }
+        "update" => update(pool.first_container(), pool.state.resolve_template("v1").unwrap().id),
         other => panic!("no such kind: {other}"),
     };
     task_of(pool, command)

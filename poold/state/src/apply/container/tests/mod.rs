@@ -37,7 +37,7 @@ pub(crate) fn secret(name: &str) -> Command {
         .into()
 }
 
-fn update(vm: VmId, image: TemplateId) -> Command {
+pub(crate) fn update(vm: VmId, image: TemplateId) -> Command {
     let update = UpdateContainer {
         vm,
         image: Some((image, 1)),

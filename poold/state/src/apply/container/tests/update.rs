@@ -46,7 +46,8 @@ fn the_recovery_from_a_host_failure_completes_an_update() {
     pool.accept(HostCommand::HostLost { host: pool.host_of(vm).unwrap() }.into());
     pool.plan();
     pool.boots(vm);
-    assert_eq!((pool.task_state(task), pool.layout("db").as_str()), ("done", AFTER));
+    // Like a reboot, the task reports the loss of its host.
+    assert_eq!((pool.task_state(task), pool.layout("db").as_str()), ("failed", AFTER));
     pool.powers_off(vm);
     pool.accept(VmCommand::DeleteVmWithDisks { vm }.into());
     assert_eq!(pool.plain_volumes(), ["logs"]);
