@@ -51,6 +51,7 @@ use poold_api::template::images::ImageApi;
 use poold_api::template::service::TemplateApi;
 use poold_api::template::uploads::{UploadApi, UploadEndpoint};
 use poold_api::vm::console::ConsoleApi;
+use poold_api::vm::exec::ExecApi;
 use poold_api::vm::service::VmApi;
 use poold_api::volume::recovery::RecoveryApi;
 use poold_api::volume::service::VolumeApi;
@@ -84,17 +85,18 @@ use proto::{
         check_agent_service_server::CheckAgentServiceServer, check_service_server::CheckServiceServer,
         cluster_service_server::ClusterServiceServer, console_service_server::ConsoleServiceServer,
         container_image_service_server::ContainerImageServiceServer, disk_service_server::DiskServiceServer,
-        event_service_server::EventServiceServer, figures_service_server::FiguresServiceServer,
-        group_service_server::GroupServiceServer, host_system_service_server::HostSystemServiceServer,
-        image_service_server::ImageServiceServer, lease_service_server::LeaseServiceServer,
-        live_service_server::LiveServiceServer, metadata_service_server::MetadataServiceServer,
-        migration_service_server::MigrationServiceServer, network_service_server::NetworkServiceServer,
-        recovery_service_server::RecoveryServiceServer, registry_service_server::RegistryServiceServer,
-        session_service_server::SessionServiceServer, snapshot_service_server::SnapshotServiceServer,
-        ssh_key_service_server::SshKeyServiceServer, support_service_server::SupportServiceServer,
-        task_service_server::TaskServiceServer, template_service_server::TemplateServiceServer,
-        upload_service_server::UploadServiceServer, user_service_server::UserServiceServer,
-        vm_service_server::VmServiceServer, volume_service_server::VolumeServiceServer,
+        event_service_server::EventServiceServer, exec_service_server::ExecServiceServer,
+        figures_service_server::FiguresServiceServer, group_service_server::GroupServiceServer,
+        host_system_service_server::HostSystemServiceServer, image_service_server::ImageServiceServer,
+        lease_service_server::LeaseServiceServer, live_service_server::LiveServiceServer,
+        metadata_service_server::MetadataServiceServer, migration_service_server::MigrationServiceServer,
+        network_service_server::NetworkServiceServer, recovery_service_server::RecoveryServiceServer,
+        registry_service_server::RegistryServiceServer, session_service_server::SessionServiceServer,
+        snapshot_service_server::SnapshotServiceServer, ssh_key_service_server::SshKeyServiceServer,
+        support_service_server::SupportServiceServer, task_service_server::TaskServiceServer,
+        template_service_server::TemplateServiceServer, upload_service_server::UploadServiceServer,
+        user_service_server::UserServiceServer, vm_service_server::VmServiceServer,
+        volume_service_server::VolumeServiceServer,
     },
 };
 use std::{io, path::PathBuf, sync::Arc, time::Duration};
@@ -319,6 +321,7 @@ fn routes(
             reporter.clone(),
         )))
         .add_service(UserServiceServer::new(UserApi::new(context.clone())))
+        .add_service(ExecServiceServer::new(ExecApi::new(context.clone(), agents.clone())))
         .add_service(ConsoleServiceServer::new(ConsoleApi::new(context.clone(), agents.clone())))
         .add_service(AgentServiceServer::new(agent).max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX))
         .add_service(LeaseServiceServer::new(LeaseApi::new(context.clone(), leader.clone())))

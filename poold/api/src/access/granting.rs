@@ -14,6 +14,8 @@ use tonic::{Code, Status};
 pub(super) const CALLS: &[&str] = &[
     // The key of a target opens all later backups.
     "/pool.v1.BackupTargetService/Add",
+    // A command runs as root in its container.
+    "/pool.v1.ExecService/Start",
     "/pool.v1.HostService/CreateJoinToken",
     "/pool.v1.HostService/Rekey",
     "/pool.v1.OidcService/Set",

@@ -19,6 +19,7 @@ const ALLOWED: Calls = &[
     ("ConsoleService", "Log Previous Follow Type Screen ScreenInput"),
     ("ContainerService", "Update"),
     ("EventService", "List Watch"),
+    ("ExecService", "Logs Start Read Write Close"),
     ("FiguresService", "History"),
     ("GroupService", "List Show"),
     ("HostService", "List Show Watch"),

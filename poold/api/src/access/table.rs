@@ -206,6 +206,10 @@ pub(super) const PUBLIC: &[(&str, Methods)] = &[
         ],
     ),
     (
+        "pool.v1.ExecService",
+        &[("Logs", OPERATE), ("Start", OPERATE), ("Read", OPERATE), ("Write", OPERATE), ("Close", OPERATE)],
+    ),
+    (
         "pool.v1.GroupService",
         &[
             ("Create", OPERATE),

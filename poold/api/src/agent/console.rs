@@ -13,11 +13,15 @@ use proto::{
 };
 use std::time::Duration;
 use tokio::sync::mpsc;
+use tokio::time::{Instant, timeout_at};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
 /// Polling interval for a followed console, short enough to be imperceptible.
 const FOLLOW_INTERVAL: Duration = Duration::from_millis(100);
+
+/// How long a request waits for the output of an exiting process to be saved.
+const SAVE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Chunks of live output queued for a slow reader; later output stays in the VM process's ring buffer.
 const QUEUED_CHUNKS: usize = 16;
@@ -52,6 +56,19 @@ pub async fn log(supervisor: &Supervisor, vm: VmId) -> Result<AgentConsole, Stat
 /// # Errors
 /// The saved output can't be read from disk.
 pub async fn kept(supervisor: &Supervisor, vm: VmId) -> Result<AgentKeptConsole, Status> {
+    // The pool reports a VM as stopped just before its process is removed and its output is saved.
+    let is_ending = |process: &ProcessView| {
+        process.key.is_of(vm)
+            && process.status.as_ref().is_some_and(|status| status.state == ProcessState::Stopped)
+    };
+    let (mut changed, deadline) = (supervisor.changed(), Instant::now() + SAVE_TIMEOUT);
+    while supervisor.processes().iter().any(is_ending)
+        || supervisor.gone_processes().iter().any(|(key, _)| key.is_of(vm))
+    {
+        if !matches!(timeout_at(deadline, changed.changed()).await, Ok(Ok(()))) {
+            break;
+        }
+    }
     let supervisor = supervisor.clone();
     let read = tokio::task::spawn_blocking(move || supervisor.kept_console(vm)).await;
     let kept = read.map_err(|error| Status::unavailable(error.to_string()))?;
@@ -62,7 +79,7 @@ pub async fn kept(supervisor: &Supervisor, vm: VmId) -> Result<AgentKeptConsole,
         data: kept.data,
         offset: kept.offset,
         epoch: kept.key.epoch.0,
-        container: None,
+        container: kept.container,
     };
     Ok(kept.map(message).unwrap_or_default())
 }

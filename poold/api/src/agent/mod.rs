@@ -19,11 +19,11 @@ use poold_host::supervisor::Supervisor;
 use proto::{
     HostId, VmId,
     v1::{
-        AgentConsole, AgentConsoleType, AgentCopy, AgentCopyRequest, AgentDiskRequest, AgentFacts,
-        AgentFactsRequest, AgentFigures, AgentFiguresRequest, AgentGuestChange, AgentHistory,
+        AgentConsole, AgentConsoleType, AgentCopy, AgentCopyRequest, AgentDiskRequest, AgentExecCall,
+        AgentFacts, AgentFactsRequest, AgentFigures, AgentFiguresRequest, AgentGuestChange, AgentHistory,
         AgentHistoryRequest, AgentKeptConsole, AgentOpenPortRequest, AgentReachRequest, AgentReached,
         AgentReport, AgentReportRequest, AgentScreen, AgentScreenInput, AgentVmRequest, ChangeGuestRequest,
-        HostReport, MachineStats, MigrationRecord, ScreenInputResponse, ScreenOutput,
+        ContainerOutput, HostReport, MachineStats, MigrationRecord, ScreenInputResponse, ScreenOutput,
         agent_service_client::AgentServiceClient,
     },
 };
@@ -46,6 +46,9 @@ const COPY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Timeout for a change made by a guest agent, which may have to restart first.
 const GUEST_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// Timeout for a call to a container's agent, a little longer than that of its own host.
+const EXEC_TIMEOUT: Duration = Duration::from_secs(12);
 
 /// A stream of live console output.
 pub type ConsoleStream = Pin<Box<dyn Stream<Item = Result<AgentConsole, Status>> + Send>>;
@@ -90,6 +93,30 @@ impl Agents {
         }
         let mut client = self.client(host)?;
         answer(host, client.console_kept(AgentVmRequest { vm_id: vm.0 })).await
+    }
+
+    /// Returns the output saved from the VM's last exited process, or `None` if no host that is up has any.
+    pub async fn newest_kept_console(
+        &self,
+        state: &pool_state::PoolState,
+        vm: VmId,
+    ) -> Option<AgentKeptConsole> {
+        let hosts = state.members().filter(|host| host.is_up()).map(|host| host.id);
+        let asked = futures::future::join_all(hosts.map(|host| self.console_kept(host, vm))).await;
+        let found =
+            asked.into_iter().flatten().filter(|kept| !kept.data.is_empty() || kept.container.is_some());
+        found.max_by_key(|kept| kept.epoch)
+    }
+
+    /// Passes a call to the agent of a container on `host`.
+    ///
+    /// # Errors
+    /// The container does not run on that host, its agent refuses, or the host does not answer.
+    pub async fn exec(&self, host: HostId, request: AgentExecCall) -> Result<ContainerOutput, Status> {
+        if host == self.me {
+            return console::exec(&self.supervisor, request).await;
+        }
+        answer_within(EXEC_TIMEOUT, host, self.client(host)?.exec(request)).await
     }
 
     /// Streams live console output of the VM's process on `host` until the process exits.
@@ -170,10 +197,7 @@ impl Agents {
             return console::change_guest(&self.supervisor, vm, change).await;
         }
         let request = AgentGuestChange { vm_id: vm.0, change: Some(change) };
-        match tokio::time::timeout(GUEST_TIMEOUT, self.client(host)?.change_guest(request)).await {
-            Ok(changed) => changed.map(drop),
-            Err(_) => Err(Status::unavailable(format!("{host} did not answer within {GUEST_TIMEOUT:?}"))),
-        }
+        answer_within(GUEST_TIMEOUT, host, self.client(host)?.change_guest(request)).await.map(drop)
     }
 
     /// Returns the current record of the VM's outgoing migration from `host`.
@@ -316,8 +340,16 @@ async fn answer<T>(
     host: HostId,
     call: impl Future<Output = Result<tonic::Response<T>, Status>>,
 ) -> Result<T, Status> {
-    match tokio::time::timeout(ANSWER_TIMEOUT, call).await {
+    answer_within(ANSWER_TIMEOUT, host, call).await
+}
+
+async fn answer_within<T>(
+    limit: Duration,
+    host: HostId,
+    call: impl Future<Output = Result<tonic::Response<T>, Status>>,
+) -> Result<T, Status> {
+    match tokio::time::timeout(limit, call).await {
         Ok(response) => response.map(tonic::Response::into_inner),
-        Err(_) => Err(Status::unavailable(format!("{host} did not answer within {ANSWER_TIMEOUT:?}"))),
+        Err(_) => Err(Status::unavailable(format!("{host} did not answer within {limit:?}"))),
     }
 }

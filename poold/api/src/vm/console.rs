@@ -3,7 +3,7 @@
 use super::screen::{self, Viewers};
 use crate::agent::{Agents, ScreenStream};
 use crate::views;
-use futures::{Stream, StreamExt as _, future::join_all};
+use futures::{Stream, StreamExt as _};
 use pool_state::PoolState;
 use poold_core::auth::require_user;
 use poold_core::context::NodeContext;
@@ -76,10 +76,7 @@ impl ConsoleApi {
 impl ConsoleApi {
     /// Returns the console output saved from the VM's last exited process, or `None` if no host that is up has any.
     async fn saved_output(&self, state: &PoolState, vm: VmId) -> Option<ConsoleLogResponse> {
-        let hosts = state.members().filter(|host| host.is_up()).map(|host| host.id);
-        let asked = join_all(hosts.map(|host| self.agents.console_kept(host, vm))).await;
-        let found = asked.into_iter().flatten().filter(|kept| !kept.data.is_empty());
-        let newest = found.max_by_key(|kept| kept.epoch)?;
+        let newest = self.agents.newest_kept_console(state, vm).await?;
         Some(ConsoleLogResponse { data: newest.data, offset: newest.offset })
     }
 }

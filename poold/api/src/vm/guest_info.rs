@@ -35,7 +35,7 @@ fn is_visible(letter: char) -> bool {
 }
 
 /// Removes control and invisible characters from text that a guest supplied, and truncates it for display.
-fn sanitized(note: &str) -> String {
+pub(super) fn sanitized(note: &str) -> String {
     note.chars().filter(|letter| is_visible(*letter)).take(NOTE_CHARS_MAX).collect()
 }
 

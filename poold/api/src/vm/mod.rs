@@ -2,6 +2,7 @@
 
 pub mod console;
 mod create;
+pub mod exec;
 pub(crate) mod guest_info;
 mod new_disks;
 mod screen;

@@ -2,10 +2,12 @@
 //!
 //! ```text
 //!  process ends ─▶ vms/KEY/console ──directory is removed──▶ consoles/KEY, one for each VM
+//!                  vms/KEY/output, of a container ─────────▶ consoles/KEY.output
 //! ```
 //! A guest may have compromised the process that wrote the file, so the file is untrusted input.
 
-use proto::{ProcessKey, Subject, VmId, limits::CONSOLE_RING_BYTES};
+use prost::Message as _;
+use proto::{ProcessKey, Subject, VmId, limits::CONSOLE_RING_BYTES, v1::ContainerOutput};
 use std::{
     fs::{self, File},
     io::{self, Read as _, Write as _},
@@ -18,8 +20,15 @@ use std::{
 /// data.
 const HEADER_BYTES: usize = 8;
 
+/// Name of the file with a container's own output, and its maximum size with the overhead of its chunks.
+const OUTPUT: &str = "output";
+const OUTPUT_BYTES_MAX: usize = 2 * CONSOLE_RING_BYTES;
+
+/// Maximum size of a saved console file.
+const CONSOLE_BYTES_MAX: usize = HEADER_BYTES + CONSOLE_RING_BYTES;
+
 /// The saved console output of an exited VM process.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq)]
 pub struct SavedConsole {
     /// The VM process that wrote the console output.
     pub key: ProcessKey,
@@ -27,6 +36,8 @@ pub struct SavedConsole {
     pub data: Vec<u8>,
     /// Number of bytes of console output that preceded `data`.
     pub offset: u64,
+    /// A container's own output, without the kernel's messages.
+    pub container: Option<ContainerOutput>,
 }
 
 /// The saved console output of the VMs on this host.
@@ -44,14 +55,25 @@ impl Consoles {
 
     /// Saves the console output from a process's directory, replacing that of the VM's earlier processes.
     pub(super) fn keep(&self, key: ProcessKey, directory: &Path) -> io::Result<()> {
-        let Some(bytes) = read(&directory.join("console"))? else { return Ok(()) };
+        let console = read(&directory.join("console"), CONSOLE_BYTES_MAX)?;
+        let output = read(&directory.join(OUTPUT), OUTPUT_BYTES_MAX)?;
+        if console.is_none() && output.is_none() {
+            return Ok(());
+        }
         let _alone = self.keeping.lock().unwrap_or_else(PoisonError::into_inner);
         fs::create_dir_all(&self.folder)?;
-        let unready = self.folder.join("new");
-        let mut file = File::options().write(true).create(true).truncate(true).mode(0o600).open(&unready)?;
-        file.write_all(&bytes)?;
-        drop(file);
-        fs::rename(unready, self.folder.join(key.to_string()))?;
+        let (unready, path) = (self.folder.join("new"), self.folder.join(key.to_string()));
+        let output = output.map(|bytes| (path.with_extension(OUTPUT), bytes));
+        for (path, bytes) in [(path, console.unwrap_or_default())].into_iter().chain(output) {
+            File::options()
+                .write(true)
+                .create(true)
+                .truncate(true)
+                .mode(0o600)
+                .open(&unready)?
+                .write_all(&bytes)?;
+            fs::rename(&unready, path)?;
+        }
         self.remove(|kept| kept.subject == key.subject && kept.epoch < key.epoch)
     }
 
@@ -59,9 +81,12 @@ impl Consoles {
     pub(super) fn of(&self, vm: VmId) -> io::Result<Option<SavedConsole>> {
         let newest = self.keys()?.into_iter().filter(|key| key.is_of(vm)).max_by_key(|key| key.epoch);
         let Some(key) = newest else { return Ok(None) };
-        let Some(bytes) = read(&self.folder.join(key.to_string()))? else { return Ok(None) };
-        let (offset, data) = bytes.split_first_chunk::<HEADER_BYTES>().expect("no shorter one is read");
-        Ok(Some(SavedConsole { key, data: data.to_vec(), offset: u64::from_le_bytes(*offset) }))
+        let path = self.folder.join(key.to_string());
+        let bytes = read(&path, CONSOLE_BYTES_MAX)?.unwrap_or_default();
+        let (offset, data) = bytes.split_first_chunk().unwrap_or((&[0; HEADER_BYTES], &[]));
+        let output = read(&path.with_extension(OUTPUT), OUTPUT_BYTES_MAX)?;
+        let container = output.and_then(|bytes| ContainerOutput::decode(&bytes[..]).ok());
+        Ok(Some(SavedConsole { key, data: data.to_vec(), offset: u64::from_le_bytes(*offset), container }))
     }
 
     /// Deletes the saved output of deleted VMs.
@@ -71,7 +96,13 @@ impl Consoles {
 
     fn remove(&self, is_outdated: impl Fn(ProcessKey) -> bool) -> io::Result<()> {
         let mut outdated = self.keys()?.into_iter().filter(|key| is_outdated(*key));
-        outdated.try_for_each(|key| fs::remove_file(self.folder.join(key.to_string())))
+        outdated.try_for_each(|key| {
+            let path = self.folder.join(key.to_string());
+            match fs::remove_file(path.with_extension(OUTPUT)) {
+                Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+                _ => fs::remove_file(path),
+            }
+        })
     }
 
     fn keys(&self) -> io::Result<Vec<ProcessKey>> {
@@ -85,7 +116,7 @@ impl Consoles {
 }
 
 /// Reads a console file. Returns `None` if it is missing or holds no output.
-fn read(path: &Path) -> io::Result<Option<Vec<u8>>> {
+fn read(path: &Path, bytes_max: usize) -> io::Result<Option<Vec<u8>>> {
     // The file may have been replaced: don't follow a symlink to another file of the host, and don't block on a FIFO.
     let flags = libc::O_NOFOLLOW | libc::O_NONBLOCK;
     let file = match File::options().read(true).custom_flags(flags).open(path) {
@@ -96,7 +127,7 @@ fn read(path: &Path) -> io::Result<Option<Vec<u8>>> {
         return Err(io::Error::other("the console of a process is not a regular file"));
     }
     let mut bytes = Vec::new();
-    file.take((HEADER_BYTES + CONSOLE_RING_BYTES) as u64).read_to_end(&mut bytes)?;
+    file.take(bytes_max as u64).read_to_end(&mut bytes)?;
     Ok((bytes.len() > HEADER_BYTES).then_some(bytes))
 }
 

@@ -51,6 +51,11 @@ ConsoleService/Type            OK               {"ref": "$-vm", "session": "1"}
 ConsoleService/Screen          NO_SCREEN        {"ref": "$-vm", "protocol": "vnc", "viewer": "1"}
 ConsoleService/ScreenInput     stopped          {"ref": "$-cold", "session": "1"}
 ConsoleService/Previous        output           {"ref": "$-cold"}
+ExecService/Logs               NOT_A_CONTAINER  {"vm": "$-vm"}
+ExecService/Start              NOT_A_CONTAINER  {"vm": "$-vm", "session": "0123456789abcdef"}
+ExecService/Read               NOT_A_CONTAINER  {"vm": "$-vm", "session": "0123456789abcdef"}
+ExecService/Write              NOT_A_CONTAINER  {"vm": "$-vm", "session": "0123456789abcdef"}
+ExecService/Close              NOT_A_CONTAINER  {"vm": "$-vm", "session": "0123456789abcdef"}
 FiguresService/History         OK               {"object": "vm $-vm"}
 GroupService/Show              OK               {"ref": "$-group"}
 TaskService/Show               OK               {"id": #}
