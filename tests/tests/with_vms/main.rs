@@ -4,6 +4,7 @@
 mod admin;
 mod backup;
 mod cli;
+mod container;
 mod host;
 mod migration;
 mod network;

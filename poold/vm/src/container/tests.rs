@@ -3,6 +3,7 @@
 use super::*;
 use guest_protocol::{Chunk, Frame, FrameReader, Output, Refusal, Status};
 use proto::v1::exec_call::Request as Call;
+use tokio::time::{Instant, interval};
 use tonic::Code;
 
 /// Starts a container whose agent responds as `respond` says, with noise and a foreign response before each frame.
@@ -12,7 +13,7 @@ async fn container(mut respond: impl FnMut(Request) -> Option<Response> + Send +
     let container = Container::spawn(port.clone(), ConsoleRing::default());
     container.link.set_presence(Presence::Running);
     tokio::spawn(async move {
-        let mut reader = FrameReader::default();
+        let (mut reader, mut polls) = (FrameReader::default(), interval(POLL_INTERVAL));
         loop {
             for frame in reader.push(&port.next(usize::MAX)) {
                 let Frame::Request { id, request, .. } = frame else { continue };
@@ -23,7 +24,7 @@ async fn container(mut respond: impl FnMut(Request) -> Option<Response> + Send +
                     port.put(&Frame::Response { id, response, data: b"data".to_vec() }.encode());
                 }
             }
-            sleep(Duration::from_millis(5)).await;
+            polls.tick().await;
         }
     });
     container.link.wait_until_open().await;
@@ -51,10 +52,7 @@ fn text(log: &Log) -> Vec<u8> {
 async fn a_silent_agent_is_first_late_and_then_hung() {
     let container = container(|_| None).await;
     assert_eq!(refusal(&container, Call::Close(Default::default())).await.code(), Code::Unavailable);
-    assert_eq!(
-        container.link.note_silence(tokio::time::Instant::now() + Duration::from_secs(30)),
-        CallError::Hung
-    );
+    assert_eq!(container.link.note_silence(Instant::now() + Duration::from_secs(30)), CallError::Hung);
     container.link.set_presence(Presence::Paused);
     assert_eq!(refusal(&container, read(0)).await.code(), Code::Unavailable);
     assert_eq!(refusal(&container, Call::Start(Default::default())).await.code(), Code::FailedPrecondition);
@@ -70,8 +68,9 @@ async fn a_lost_status_is_requested_again_and_its_text_is_sanitised() {
             .then(|| Response::Status(Status { problem: "\x1b[2J".repeat(999), ..Status::default() }))
     })
     .await;
+    let (mut polls, begun) = (interval(POLL_INTERVAL), Instant::now());
     while container.status().is_none() {
-        sleep(POLL_INTERVAL).await;
+        assert!(polls.tick().await < begun + Duration::from_secs(60), "no status has arrived");
     }
     assert_eq!(container.status().unwrap().problem, "?[2J".repeat(TEXT_CHARS_MAX / 4));
 }

@@ -1,0 +1,3 @@
+//! Tests of containers, on a real kernel under emulation.
+
+mod streams;
