@@ -74,9 +74,9 @@ pub enum ImageError {
     #[error("the image exceeds the limit of {INDEX_DEPTH_MAX} nested indexes")]
     TooManyIndexes,
     #[error(
-        "the host's data directory has too little free space: {needed} with the reserve are needed, {free} are free"
+        "the host's data directory has too little free space: another {needed} would leave less than the reserve of {reserve}"
     )]
-    NoSpace { needed: ByteCount, free: ByteCount },
+    NoSpace { needed: ByteCount, reserve: ByteCount },
     #[error("the host's data directory has too few free inodes")]
     NoInodes,
     #[error("the host can't run mke2fs: {0}; install the package e2fsprogs")]

@@ -36,12 +36,9 @@ impl Space {
         let disk = rustix::fs::statvfs(&self.folder)?;
         let capacity =
             (disk.f_blocks.saturating_sub(disk.f_bfree) + disk.f_bavail).saturating_mul(disk.f_frsize);
-        let (needed, free) = (
-            bytes + FREE_BYTES_MIN.max(capacity / 100 * FREE_PERCENT_MIN),
-            disk.f_bavail.saturating_mul(disk.f_frsize),
-        );
-        if needed > free {
-            return Err(ImageError::NoSpace { needed: ByteCount(needed), free: ByteCount(free) });
+        let reserve = FREE_BYTES_MIN.max(capacity / 100 * FREE_PERCENT_MIN);
+        if bytes + reserve > disk.f_bavail.saturating_mul(disk.f_frsize) {
+            return Err(ImageError::NoSpace { needed: ByteCount(bytes), reserve: ByteCount(reserve) });
         }
         // Btrfs reports no inodes at all.
         if disk.f_files > 0 && disk.f_favail < FREE_INODES_MIN { Err(ImageError::NoInodes) } else { Ok(()) }

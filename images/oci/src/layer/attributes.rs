@@ -3,7 +3,8 @@
 use super::reader::{Entry, Kind};
 use crate::error::{ImageError, Result};
 use rustix::fs::{
-    AtFlags, CWD, Timespec, Timestamps, XattrFlags, llistxattr, lremovexattr, lsetxattr, utimensat,
+    AtFlags, CWD, Timespec, Timestamps, XattrFlags, llistxattr, llistxattr_query, lremovexattr, lsetxattr,
+    utimensat,
 };
 use rustix::io::Errno;
 use std::fs::{self, Permissions};
@@ -37,7 +38,7 @@ pub fn apply(path: &Path, entry: &Entry) -> Result<()> {
 
 /// Also removes the attributes that a folder had in a lower layer, and inherited ACLs.
 fn replace_xattrs(path: &Path, entry: &Entry) -> Result<()> {
-    let mut names = vec![0; llistxattr(path, &mut [0_u8; 0][..]).unwrap_or(0)];
+    let mut names = vec![0; llistxattr_query(path).unwrap_or(0)];
     if !names.is_empty() {
         llistxattr(path, &mut names[..])?;
     }

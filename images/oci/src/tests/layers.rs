@@ -64,6 +64,18 @@ fn files_and_padding_count_against_the_limits() {
     assert_refused(tree.space.require(1 << 60), "too little free space");
 }
 
+#[test]
+fn a_folder_has_only_the_attributes_of_its_last_layer() {
+    let folder = folder();
+    let with = |name| {
+        [member(EntryType::XHeader, "x", format!("25 SCHILY.xattr.user.{name}=\n\n").as_bytes()), layer("d/")]
+            .concat()
+    };
+    apply(&folder.path().join("root"), [with("a"), with("b")]).unwrap();
+    let len = |name| rustix::fs::getxattr(folder.path().join("root/d"), name, &mut [0_u8; 8]).ok();
+    assert_eq!([len("user.a"), len("user.b")], [None, Some(1)]);
+}
+
 /// Returns archives of GNU tar with a sparse file and long names, one in each format.
 pub fn gnu_archives(folder: &Path) -> [Vec<u8>; 4] {
     let files = "mkdir in; cd in; long=$(printf %0200d 0); echo text > $long; ln -s $long link

@@ -248,7 +248,10 @@ impl Downloads {
         let answer = move || {
             // Ignore a closed channel: dropping the download kills the process, which ends this thread.
             let tell = |event| drop(sender.blocking_send(event));
-            if let Err(error) = confined::serve(&here, &subject.work(), &runtime, tell) {
+            // A process is killed after its last report, often before it has read the reply.
+            if let Err(error) = confined::serve(&here, &subject.work(), &runtime, tell)
+                && !matches!(error.kind(), io::ErrorKind::ConnectionReset | io::ErrorKind::BrokenPipe)
+            {
                 tracing::warn!(%error, "communication with a download process failed");
             }
         };

@@ -160,6 +160,12 @@ pub(super) fn install() -> Result<(), ConfineError> {
     Ok(())
 }
 
+/// Makes `fsync` succeed at once, for a process whose files are all temporary.
+pub(super) fn skip_syncs() -> Result<(), ConfineError> {
+    let rules = BTreeMap::from([(libc::SYS_fsync, Vec::new())]);
+    Ok(apply_filter(&program(rules, SeccompAction::Allow, SeccompAction::Errno(0))?)?)
+}
+
 /// Installs a filter for a process that runs a program of the host, and needs `more` calls but no new socket. Other
 /// calls fail with ENOSYS, since the program's calls vary with its version.
 pub(super) fn install_for_program(more: &[c_long]) -> Result<(), ConfineError> {

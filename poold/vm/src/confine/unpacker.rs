@@ -88,6 +88,8 @@ pub fn enter(input: &Path, work: &Path) -> Result<(), ConfineError> {
         .and_then(|()| setresgid(group, group, group))
         .and_then(|()| setresuid(user, user, user))
         .map_err(refused("enter the user namespace"))?;
+    // `mke2fs` would flush the whole image to the disk that also holds the Raft log.
+    filter::skip_syncs()?;
     filter::install_for_program(CALLS)
 }
 

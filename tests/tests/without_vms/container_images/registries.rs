@@ -6,7 +6,7 @@ use std::net::{Ipv4Addr, TcpListener};
 use std::{fs, thread};
 use tests::registry::{Access, PASSWORD, Registry, TOKEN_PATH};
 use tests::wait::{PATIENCE, wait_for, wait_until};
-use tests::{in_turn, process::processes_below, running::Running, web::Answer};
+use tests::{in_turn, process::processes_below, proxy::Tinyproxy, running::Running, web::Answer};
 
 /// Lists the files below the current directory with all their attributes and checksums.
 const LIST: &str = r"{ find . -mindepth 1 ! -name lost+found -printf '%p %y %m %U:%G %n %Ts %l\n'
@@ -36,7 +36,13 @@ fn a_pulled_image_has_the_files_that_umoci_unpacks() -> Result<()> {
     }
     let added = lab.run(&format!("registry add {host}{login} {}", registry.file("password").display()))?;
     lab.refused(&format!("{pull}0"), "does not have the image")?;
+    let proxy = Tinyproxy::start(Ipv4Addr::LOCALHOST.into())?;
+    lab.0.host(0).configure("proxy", proxy.url(tests::proxy::PASSWORD))?;
+    lab.0.host(0).configure("no_proxy", "")?;
+    lab.0.host(0).restart_daemon()?;
+    lab.0.wait_hosts_up()?;
     lab.run(&pull)?;
+    assert!(proxy.requests()?.contains(&format!("CONNECT {host} HTTP/1.1")));
 
     let volumes = lab.0.items(&["volume", "list"])?;
     lab.run(&format!("volume export {} disk.raw", volumes[0]["name"].as_str().context("a volume")?))?;
@@ -45,7 +51,7 @@ fn a_pulled_image_has_the_files_that_umoci_unpacks() -> Result<()> {
     assert_eq!(ours, lab.shell(&format!("umoci unpack --image oci:two theirs; cd theirs/rootfs; {LIST}"))?);
     assert!(ours.contains("cap_net_raw") && ours.contains("./run/pid"), "{ours}");
 
-    let shown = [added, lab.run("registry list")?, lab.run("event list")?, lab.run("pool audit")?];
+    let shown = [added, lab.run("registry list")?, lab.run("event list")?, lab.run("event audit")?];
     assert!(!format!("{shown:?} {}", fs::read_to_string(lab.0.host(0).log_path())?).contains(PASSWORD));
     push(&lab, &registry, "arm", &[])?;
     lab.refused(&pull, "linux/arm64")?;
@@ -93,7 +99,7 @@ fn concurrent_pulls_make_one_version_and_updates_follow_the_tag() -> Result<()> 
 }
 
 #[test]
-#[ignore = "long: waits for the timeout of a silent registry"]
+#[ignore = "waits for the timeout of a silent registry: `cargo xtask test --long`"]
 fn a_stalled_pull_ends_with_its_client_its_daemon_or_a_timeout() -> Result<()> {
     let _turn = in_turn();
     let Some(lab) = Lab::start(1)? else { return Ok(()) };
