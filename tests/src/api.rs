@@ -1,7 +1,12 @@
 //! Direct connections to the pool's API, for calls that `poolctl` does not make.
 
 use anyhow::{Context, Result};
+use prost::Message as _;
+use prost_reflect::{DynamicMessage, MessageDescriptor};
 use proto::v1::{ListHostsRequest, host_service_client::HostServiceClient};
+use serde_json::Value;
+use tonic::Status;
+use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity};
 
 /// Opens a gRPC channel to every host; the leader's channel comes first.
@@ -34,4 +39,41 @@ pub async fn connect(config: &str) -> Result<Vec<Channel>> {
         channels.push(open(&host.address).await?);
     }
     Ok(channels)
+}
+
+/// A gRPC codec for any method, which decodes responses of the given type to JSON.
+#[derive(Clone)]
+pub struct JsonCodec(pub MessageDescriptor);
+
+impl Codec for JsonCodec {
+    type Encode = DynamicMessage;
+    type Decode = Value;
+    type Encoder = Self;
+    type Decoder = Self;
+
+    fn encoder(&mut self) -> Self {
+        self.clone()
+    }
+
+    fn decoder(&mut self) -> Self {
+        self.clone()
+    }
+}
+
+impl Encoder for JsonCodec {
+    type Item = DynamicMessage;
+    type Error = Status;
+
+    fn encode(&mut self, item: DynamicMessage, buffer: &mut EncodeBuf<'_>) -> Result<(), Status> {
+        item.encode(buffer).map_err(|error| Status::internal(error.to_string()))
+    }
+}
+
+impl Decoder for JsonCodec {
+    type Item = Value;
+    type Error = Status;
+
+    fn decode(&mut self, buffer: &mut DecodeBuf<'_>) -> Result<Option<Value>, Status> {
+        Ok(Some(serde_json::to_value(DynamicMessage::decode(self.0.clone(), buffer).unwrap()).unwrap()))
+    }
 }

@@ -2,18 +2,13 @@
 
 use anyhow::{Context as _, Result};
 use prost::Message as _;
-use prost_reflect::{DescriptorPool, DynamicMessage, MessageDescriptor, MethodDescriptor};
+use prost_reflect::{DescriptorPool, DynamicMessage, MethodDescriptor};
 use proto::v1::ErrorDetail;
 use serde_json::Value;
 use std::{path::Path, sync::LazyLock};
-use tests::wait::PATIENCE;
+use tests::{api::JsonCodec, wait::PATIENCE};
 use tokio::{runtime::Runtime, time::timeout};
-use tonic::{
-    Request, Status, Streaming,
-    client::Grpc,
-    codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder},
-    transport::Channel,
-};
+use tonic::{Request, Status, Streaming, client::Grpc, transport::Channel};
 
 static API: LazyLock<DescriptorPool> = LazyLock::new(|| DescriptorPool::decode(proto::DESCRIPTORS).unwrap());
 
@@ -21,42 +16,6 @@ static API: LazyLock<DescriptorPool> = LazyLock::new(|| DescriptorPool::decode(p
 pub fn methods() -> Vec<(String, MethodDescriptor)> {
     let all = API.services().flat_map(|service| service.methods().collect::<Vec<_>>());
     all.map(|method| (format!("{}/{}", method.parent_service().name(), method.name()), method)).collect()
-}
-
-#[derive(Clone)]
-struct JsonCodec(MessageDescriptor);
-
-impl Codec for JsonCodec {
-    type Encode = DynamicMessage;
-    type Decode = Value;
-    type Encoder = Self;
-    type Decoder = Self;
-
-    fn encoder(&mut self) -> Self {
-        self.clone()
-    }
-
-    fn decoder(&mut self) -> Self {
-        self.clone()
-    }
-}
-
-impl Encoder for JsonCodec {
-    type Item = DynamicMessage;
-    type Error = Status;
-
-    fn encode(&mut self, item: DynamicMessage, buffer: &mut EncodeBuf<'_>) -> Result<(), Status> {
-        item.encode(buffer).map_err(|error| Status::internal(error.to_string()))
-    }
-}
-
-impl Decoder for JsonCodec {
-    type Item = Value;
-    type Error = Status;
-
-    fn decode(&mut self, buffer: &mut DecodeBuf<'_>) -> Result<Option<Value>, Status> {
-        Ok(Some(serde_json::to_value(DynamicMessage::decode(self.0.clone(), buffer).unwrap()).unwrap()))
-    }
 }
 
 /// Formats everything that a caller learns from an error.
