@@ -22,7 +22,7 @@ const END_TO_END_LIST: &str = "e2e-executables.json";
 const FULL_LIST: &str = "all-executables.json";
 
 /// Packages whose integration tests start machines.
-const NEED_KVM: [&str; 2] = ["vmm", "poold-vm"];
+const NEED_KVM: [&str; 3] = ["vmm", "poold-vm", "pool-csi"];
 
 /// Unit tests that create a machine: a package and a filter for test names.
 const UNIT_TESTS_WITH_KVM: [(&str, &str); 2] = [("vmm", "machine::tests::"), ("vmm", "slots::tests::")];
