@@ -96,6 +96,15 @@ pub fn example(profile: Profile, name: &str) -> Result<PathBuf> {
     Ok(build(profile, &ALL_PACKAGES, &["--example", name])?.join("examples").join(name))
 }
 
+/// Builds `pool-csi` and returns its directory.
+pub fn csi_driver(profile: Profile) -> Result<PathBuf> {
+    if profile == Profile::Release {
+        build(profile, &["-p", "pool-csi"], &[PROGRAMS])
+    } else {
+        programs(profile)
+    }
+}
+
 /// Builds the `pool-load` load generator and returns its path.
 pub fn load_program(profile: Profile) -> Result<PathBuf> {
     // Build it together with the released packages, so that it reuses their libraries.

@@ -56,6 +56,7 @@ const BACKUP_TOOLS: [(&str, &str); 2] =
 /// Servers that Debian lacks, as pairs of a program and its conda-forge package.
 const GARAGE: (&str, &str) = ("garage", "garage");
 const MINIO: (&str, &str) = ("minio", "minio-server");
+const KUBERNETES: (&str, &str) = ("kube-apiserver", "kubernetes=1.34");
 const NTFY: (&str, &str) = ("ntfy", "ntfy");
 
 /// Timeout for the installation of a server, so that a machine without network access does not stall the check.
@@ -280,6 +281,17 @@ pub fn prepare_long_tests() -> Result<()> {
     install_server(MINIO);
     install_server(NTFY);
     prepare_python()
+}
+
+/// Ensures that the tools needed to build the image of the Kubernetes driver are installed.
+pub fn prepare_csi_image() -> Result<()> {
+    install(&[&BUILD_TOOLS[..], &PACKAGE_TOOLS, &[("umoci", "umoci")]].concat())
+}
+
+/// Ensures that the machine can run a Kubernetes cluster on a pool.
+pub fn prepare_kubernetes() -> Result<()> {
+    install_server(KUBERNETES);
+    prepare_test()
 }
 
 /// Ensures that tests can install Python packages.

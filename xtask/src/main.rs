@@ -65,6 +65,9 @@ enum Command {
         /// Builds a tarball for other distributions instead
         #[arg(long)]
         tar: bool,
+        /// Builds the container image of the Kubernetes driver instead
+        #[arg(long, conflicts_with = "tar")]
+        csi: bool,
         /// Packages the unoptimised test build: quick to build, slow to run
         #[arg(long)]
         dev: bool,
@@ -127,7 +130,11 @@ fn main() -> Result<ExitCode> {
             machine::prepare_build()?;
             build::programs(if release { build::Profile::Release } else { build::Profile::Dev })?;
         }
-        Command::Package { tar, dev } => {
+        Command::Package { csi: true, dev, .. } => {
+            let image = package::csi::pack(if dev { build::Profile::Dev } else { build::Profile::Release })?;
+            println!("{}", image.display());
+        }
+        Command::Package { tar, dev, .. } => {
             let form = if tar { package::Form::Tarball } else { package::Form::Debian };
             package::run(form, if dev { build::Profile::Dev } else { build::Profile::Release })?;
         }
@@ -139,6 +146,7 @@ fn main() -> Result<ExitCode> {
         Command::Lab { list: true, .. } => lab::list(),
         Command::Lab { processors: true, .. } => lab::processors::run()?,
         Command::Lab { quick: true, .. } => lab::quick()?,
+        Command::Lab { scenarios, .. } if scenarios == [lab::kubernetes::NAME] => lab::kubernetes::run()?,
         Command::Lab { scenarios, dev: true, .. } => lab::run(&scenarios, build::Profile::Dev)?,
         Command::Lab { scenarios, .. } => lab::run(&scenarios, build::Profile::Release)?,
         Command::CollectLeftovers => guard::run(),

@@ -25,6 +25,7 @@ mod debian;
 mod disk;
 mod grub;
 mod initrd;
+pub mod kubernetes;
 pub mod processors;
 mod programs;
 mod qemu;
@@ -94,6 +95,7 @@ pub fn list() {
         };
         println!("{:<10} {when:<8} {}", scenario.name, scenario.about);
     }
+    println!("{:<10} {:<8} {}", kubernetes::NAME, "alone", kubernetes::ABOUT);
 }
 
 /// Runs the quick lab scenarios under an overall deadline.

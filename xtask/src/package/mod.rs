@@ -9,6 +9,7 @@
 //! Packaging is reproducible: the same programs, commit and Debian packages give the same bytes for any user at any
 //! time. All timestamps come from the commit or from `SOURCE_DATE_EPOCH`.
 
+pub mod csi;
 mod debian;
 mod files;
 mod guest;
@@ -54,10 +55,7 @@ fn pack(form: Form, profile: Profile, programs: &Path) -> Result<Vec<PathBuf>> {
     if profile == Profile::Release {
         safety::check_release(programs)?;
     }
-    // Packages of unoptimised builds go to a separate directory, so that they are not shipped by mistake.
-    let folder =
-        target_root().join(if profile == Profile::Release { "packages" } else { "packages-of-tests" });
-    let packer = Packer { programs, profile, date: date()?, folder };
+    let packer = Packer::new(programs, profile)?;
     match form {
         Form::Debian => {
             machine::prepare_debian_package()?;
@@ -78,7 +76,14 @@ struct Packer<'a> {
     folder: PathBuf,
 }
 
-impl Packer<'_> {
+impl<'a> Packer<'a> {
+    fn new(programs: &'a Path, profile: Profile) -> Result<Self> {
+        // Packages of unoptimised builds go to a separate directory, so that they are not shipped by mistake.
+        let folder =
+            target_root().join(if profile == Profile::Release { "packages" } else { "packages-of-tests" });
+        Ok(Self { programs, profile, date: date()?, folder })
+    }
+
     /// Creates an empty staging directory for the files of the package `name`.
     fn tree(&self, name: &str) -> Result<PathBuf> {
         let tree = self.folder.join("files").join(name);

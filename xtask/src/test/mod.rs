@@ -89,6 +89,10 @@ static STEPS: &[Step] = &[
         .needs(PROGRAMS)
         .only_with_kvm()
         .long(),
+    Step::new("long-kubernetes", lab::kubernetes::ABOUT, lab::kubernetes::run)
+        .needs(TESTS)
+        .only_with_kvm()
+        .long(),
     Step::new("long-packages", "the packages in a clean Debian", || package::at_length(&programs()))
         .needs(PROGRAMS)
         .long(),
@@ -167,7 +171,7 @@ fn all_files_are_built(tests: &Path) -> Result<()> {
 /// Runs the long tests, except those that have steps of their own.
 fn long_tests() -> Result<()> {
     machine::prepare_long_tests()?;
-    suites::ignored("sim", &[lab::processors::TEST, SYSTEMS])
+    suites::ignored("sim", &[lab::processors::TEST, lab::kubernetes::TEST, SYSTEMS])
 }
 
 fn long_openapi() -> Result<()> {
