@@ -285,7 +285,7 @@ pub fn prepare_long_tests() -> Result<()> {
 
 /// Ensures that the tools needed to build the image of the Kubernetes driver are installed.
 pub fn prepare_csi_image() -> Result<()> {
-    install(&[&BUILD_TOOLS[..], &PACKAGE_TOOLS, &[("umoci", "umoci")]].concat())
+    install(&[&BUILD_TOOLS[..], &PACKAGE_TOOLS, &IMAGE_TOOLS].concat())
 }
 
 /// Ensures that the machine can run a Kubernetes cluster on a pool.

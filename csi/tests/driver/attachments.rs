@@ -4,7 +4,8 @@ use crate::client::*;
 use anyhow::Result;
 use serde_json::{Value, json};
 use tests::vms::PROBE_LIGHT;
-use tests::{Network, Pool, Timing, in_turn};
+use tests::wait::{PATIENCE, wait_for};
+use tests::{Network, Pool, in_turn};
 use tonic::Code::{Aborted, FailedPrecondition, NotFound, ResourceExhausted, Unavailable};
 
 const ATTACH: &str = "ControllerPublishVolume";
@@ -80,14 +81,16 @@ fn a_volume_is_attached_to_one_node_of_its_cluster() -> Result<()> {
 #[ignore = "waits for a recovery and for timeouts: `cargo xtask test --long`"]
 fn calls_survive_a_migration_and_a_dead_host_and_fail_without_quorum() -> Result<()> {
     let _turn = in_turn();
-    let pool = Pool::builder().network(Network::Namespaces).timing(Timing::Fast).start()?;
+    let pool = Pool::builder().network(Network::Namespaces).start()?;
     let driver = start(&pool)?;
     let [a, b] = ["a", "b"].map(|name| driver.create(&new_volume(name)));
     driver.ok(ATTACH, &to(&a, "node1"));
     for (host, call, request) in [("h2", ATTACH, to(&b, "node1")), ("h1", DETACH, from(&b, "node1"))] {
-        pool.run(&format!("vm migrate node1 --to {host} --no-wait"))?;
+        pool.run(&format!("vm migrate node1 --to {host} --async"))?;
         driver.ok(call, &request);
-        assert_eq!(pool.vm_host("node1")?, host);
+        wait_for(PATIENCE, "the migration ends", || {
+            Ok(pool.vm_host("node1")? == host && pool.vm("node1")?["state"] == "running")
+        })?;
     }
     // The host has both the node and the driver's connection.
     pool.host(0).kill9_host()?;

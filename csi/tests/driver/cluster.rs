@@ -20,8 +20,9 @@ pub const DEADLINE: Duration = Duration::from_secs(600);
 /// The controller of deployments is left out, because the images of the sidecars are not available.
 const CONTROLLERS: &str = "attachdetach,daemonset,persistentvolume-binder,pvc-protection,serviceaccount";
 
+/// Returns a program of the same release as the API server.
 fn program(name: &str) -> Result<PathBuf> {
-    programs::find(name).with_context(|| format!("{name} is missing; install micromamba or Kubernetes"))
+    Ok(programs::find("kube-apiserver").context("install micromamba or Kubernetes")?.with_file_name(name))
 }
 
 pub struct Cluster {

@@ -105,7 +105,7 @@ fn a_pod_keeps_writing_to_its_volumes_while_its_node_migrates() -> Result<()> {
     let (_turn, start) = (alone(), Instant::now());
     let passed = |step| eprintln!("{:4} s  {step}", start.elapsed().as_secs());
     let image = std::env::var("POOL_CSI_IMAGE").context("run this test with `cargo xtask lab kubernetes`")?;
-    let builder = Pool::builder().hosts(2).timing(tests::Timing::Default).vm_memory_bytes(2 << 30);
+    let builder = Pool::builder().hosts(2).vm_memory_bytes(2 << 30);
     let pool = builder.network(Network::Namespaces).qemu(Accelerator::Tcg).start()?;
     // Linux has to release its disks without force.
     let driver = Driver::controller(&pool, "lab", &["--unplug-timeout=10m"])?;
