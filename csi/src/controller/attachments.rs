@@ -136,13 +136,17 @@ pub async fn detach(pool: Pool, request: DetachRequest, unplug_timeout: Duration
         if vm.state != "running" {
             running_since = Instant::now();
         }
-        let force = vm.state == "running" && running_since.elapsed() >= unplug_timeout;
+        let force = !is_configured(&vm, &volume) && running_since.elapsed() > unplug_timeout;
         if !is_configured(&vm, &volume) {
             check_progress(&vm, &volume, start.elapsed().saturating_sub(unplug_timeout))?;
         }
         if force || is_configured(&vm, &volume) {
             let request = SetVmRequest { remove_disks: vec![volume.clone()], force, ..Default::default() };
-            optional(change(&pool, &vm, request).await)?;
+            match change(&pool, &vm, request).await {
+                // A migration or reboot has just begun.
+                Err(status) if force && status.code() == Code::FailedPrecondition => {}
+                result => drop(optional(result)?),
+            }
             running_since = Instant::now();
         }
         pause(start).await;
