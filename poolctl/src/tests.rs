@@ -277,6 +277,8 @@ fn vm_and_console() {
         boot_memory_bytes: 256 << 20,
         backup: None,
         own_disks: vec!["data".into()],
+        container: None,
+        undo_until_ms: None,
         machine: "builtin".into(),
         pc: None,
         labels: [("env".into(), "prod".into())].into(),

@@ -195,7 +195,8 @@ pub enum Noun {
     /// Make VMs, volumes, networks, groups and backup plans match YAML or JSON files
     ///
     /// The files have the form that `-o yaml` prints. Absent settings stay unchanged, or get their defaults in a new
-    /// object. All files are checked before the first change, and no VM is rebooted.
+    /// object. All files are checked before the first change. No VM is rebooted, but a running container restarts if
+    /// its container settings change.
     Apply(ApplyArguments),
     /// Change the settings of an object in $VISUAL or $EDITOR
     Edit(EditArguments),

@@ -1,6 +1,10 @@
 //! Reads the part of the pool's state that a plan needs.
 
-use super::{manifest::Manifest, schema::Kind, settings::Settings};
+use super::{
+    manifest::Manifest,
+    schema::{IMAGE, Kind, MOUNTS},
+    settings::Settings,
+};
 use crate::{
     client::{Client, call},
     commands::admin::upgrade::LEVEL_OF_0_3,
@@ -45,10 +49,11 @@ pub fn references(settings: &Settings) -> Vec<Reference> {
     let mut all = Vec::new();
     for (&key, value) in &settings.0 {
         let kind = match key {
-            "disks" | "volumes" | "pc.firmware_volume" => names::Kind::Volume,
+            "disks" | "volumes" | "pc.firmware_volume" | MOUNTS => names::Kind::Volume,
             "kernel" | "initrd" | "pc.cdroms" | "pc.firmware_image" => names::Kind::Image,
             "vms" | "except" => names::Kind::Vm,
             "nics" => names::Kind::Network,
+            "container.secrets" => names::Kind::Secret,
             "cluster" => names::Kind::Cluster,
             "hosts" => names::Kind::Host,
             "groups" => names::Kind::Group,
@@ -56,8 +61,9 @@ pub fn references(settings: &Settings) -> Vec<Reference> {
             _ => continue,
         };
         let items = value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice).iter();
-        let named =
-            items.filter_map(|item| item.get("network").unwrap_or(item).as_str()).filter(|it| !it.is_empty());
+        let named = items
+            .filter_map(|item| item.get("network").or(item.get("volume")).unwrap_or(item).as_str())
+            .filter(|it| !it.is_empty());
         all.extend(named.map(|name| Reference { key, kind: kind.clone(), name: name.to_owned() }));
     }
     all
@@ -99,7 +105,8 @@ impl Current {
                 None => if_permitted(listed).map(drop)?,
             }
         }
-        if manifests.iter().any(|manifest| manifest.settings.has("template")) {
+        if manifests.iter().any(|manifest| manifest.settings.has("template") || manifest.settings.has(IMAGE))
+        {
             current.templates =
                 call!(client, TemplateServiceClient, list, v1::ListTemplatesRequest::default())
                     .await?

@@ -49,9 +49,17 @@ pub enum Type {
     TimeOfDay,
     Days,
     Retention,
+    Image,
+    /// A program's arguments. Null selects the image's, as it does for `Health`.
+    Arguments,
+    Health,
+    Mounts,
+    Files,
+    Path,
+    Mode,
 }
 
-type Table = &'static [(&'static str, Type)];
+pub type Table = &'static [(&'static str, Type)];
 
 const NAMES: Type = Type::List(&Type::Text);
 const SECONDS: Type = Type::Duration(1000);
@@ -59,6 +67,24 @@ const POSITIVE: Type = Type::Number(1, u32::MAX as u64);
 
 pub const METADATA: [&str; 3] = ["labels", "description", "protected"];
 pub const RETENTION_RULES: [&str; 6] = ["last", "hourly", "daily", "weekly", "monthly", "yearly"];
+
+pub const IMAGE: &str = "container.image";
+pub const MOUNTS: &str = "container.mounts";
+pub const FILES: &str = "container.files";
+/// The content of a container's files by path. The plan adds this key, and never prints it.
+pub const CONTENTS: &str = "container.contents";
+
+pub const MOUNT: Table =
+    &[("volume", Type::Text), ("path", Type::Path), ("read_only", Type::Flag), ("size_bytes", Type::Size)];
+pub const FILE: Table =
+    &[("path", Type::Path), ("mode", Type::Mode), ("content", Type::Text), ("sha256", Type::Text)];
+pub const HEALTH: Table = &[
+    ("command", Type::Arguments),
+    ("interval_ms", Type::Duration(1)),
+    ("timeout_ms", Type::Duration(1)),
+    ("start_period_ms", Type::Duration(1)),
+    ("retries", POSITIVE),
+];
 
 const VM: Table = &[
     ("labels", Type::Labels),
@@ -107,6 +133,19 @@ const VM: Table = &[
     ("seed.ssh_keys", Type::SshKeys),
     ("seed.user_data", Type::UserData),
     ("seed.network_config", Type::NetworkConfig),
+    (IMAGE, Type::Image),
+    ("container.process.entrypoint", Type::Arguments),
+    ("container.process.command", Type::Arguments),
+    ("container.process.env", Type::Map(&Type::Text)),
+    ("container.process.user", Type::Text),
+    ("container.process.workdir", Type::Text),
+    ("container.process.stop_signal", Type::Text),
+    ("container.process.health", Type::Health),
+    ("container.restart", Type::Choice(&["always", "on-failure", "no"])),
+    (MOUNTS, Type::Mounts),
+    ("container.secrets", NAMES),
+    (FILES, Type::Files),
+    ("container.memory_reservation_bytes", Type::Size),
 ];
 
 const VOLUME: Table = &[
@@ -195,7 +234,7 @@ impl Kind {
             Self::Vm => {
                 "state host epoch problem home pending seed boot_notes power_was_cut since_ms guest \
                  boot_memory_bytes own_disks backup seed.instance_id seed.user_data_bytes \
-                 seed.network_config_bytes seed.keys_replaced_revision seed.network_changed"
+                 seed.network_config_bytes seed.keys_replaced_revision seed.network_changed container undo_until_ms"
             }
             Self::Group => "",
             Self::BackupPlan => "next_ms last_ms selected",
@@ -215,6 +254,8 @@ pub fn is_chosen_by_pool(key: &str) -> bool {
         key,
         "template"
             | "disk_size_bytes"
+            | IMAGE
+            | "container.memory_reservation_bytes"
             | "cluster"
             | "timezone"
             | "seed.user"

@@ -26,6 +26,10 @@ impl Settings {
             match (of, &mut value) {
                 (_, Value::Null) => return None,
                 (Type::Nics, nics) => *nics = json!(Vec::<Nic>::deserialize(&*nics).ok()?),
+                (Type::Image, image) => {
+                    let name = if is_blank(&image["reference"]) { "template" } else { "reference" };
+                    *image = image[name].take();
+                }
                 (Type::List(_), Value::Array(items)) => items.retain(|item| !is_blank(item)),
                 (Type::Retention, Value::Object(rules)) => rules.retain(|_, count| !is_blank(count)),
                 _ => {}
@@ -62,6 +66,10 @@ impl Settings {
         self.get(key)
     }
 
+    pub fn items(&self, key: &str) -> &[Value] {
+        self.value(key).as_array().map_or(&[], Vec::as_slice)
+    }
+
     pub fn nics(&self) -> Vec<Nic> {
         self.get("nics")
     }
@@ -90,8 +98,10 @@ impl Settings {
 
     /// Returns whether a setting is present and differs from `current`. Older hosts omit the settings that they lack.
     pub fn changes(&self, current: &Self, key: &str) -> bool {
+        // An empty list of arguments overrides the image's.
+        let is_exact = matches!(key, "container.process.entrypoint" | "container.process.command");
         self.0.get(key).is_some_and(|value| value != current.value(key))
-            && (self.has(key) || current.has(key))
+            && (is_exact || self.has(key) || current.has(key))
     }
 }
 

@@ -3,7 +3,7 @@
 use super::{
     manifest::Manifest,
     place::Place,
-    schema::Kind,
+    schema::{IMAGE, Kind},
     settings::{Settings, show},
 };
 use crate::{cells::printable, failure::Failure, output::Object};
@@ -76,6 +76,8 @@ pub enum Effect {
     Now,
     HotPlug,
     Reboot,
+    /// The step restarts a container.
+    Restart,
 }
 
 #[derive(Debug, Clone, Serialize)]
@@ -169,6 +171,17 @@ impl Step {
         self.fields.iter().map(|difference| difference.field).collect()
     }
 
+    pub fn changes_container(&self) -> bool {
+        self.changed().iter().any(|key| key.starts_with("container."))
+    }
+
+    /// Returns whether the step starts or restarts a container.
+    pub fn boots_container(&self) -> bool {
+        let is_container = self.manifest.as_ref().is_some_and(|it| it.lines.contains_key(IMAGE));
+        (self.action == Action::Start && is_container)
+            || self.fields.iter().any(|it| it.effect == Effect::Restart)
+    }
+
     /// Adds the step's place in the files to a failure.
     pub fn locate(&self, failure: Failure) -> Failure {
         match (&self.manifest, self.action) {
@@ -205,6 +218,7 @@ impl Step {
                 Effect::Now => "",
                 Effect::HotPlug => " (hot-plug)",
                 Effect::Reboot => " (at the next boot)",
+                Effect::Restart => " (with a restart)",
             };
             text += &format!("\n    {field}: {}{effect}", printable(&(from + &show(field, to))));
         }

@@ -175,14 +175,18 @@ async fn stop(vm: &v1::Vm, client: &Client) -> Result<(), Failure> {
 async fn delete(vm: String, session: &mut Session) -> Result<(), Failure> {
     let vm =
         call!(session.client, VmServiceClient, delete, v1::VmChangeRequest { meta: new_meta(), vm }).await?;
-    let root = vm.disks.first().cloned().unwrap_or_default();
-    let request = v1::DeleteVolumeRequest { meta: new_meta(), volume: root.clone() };
-    call!(session.client, VolumeServiceClient, delete, request).await.map_err(|failure| {
-        let cause =
-            format!("container {} is deleted, but not its root disk: {}", vm.name, failure.headline());
-        Failure { cause, ..failure }
-    })?;
-    report_deletion(&vm, &[root], session)
+    // The own disks include the roots from before updates.
+    let is_root = |disk: &&String| vm.disks.iter().skip(1).all(|other| other != *disk);
+    let roots: Vec<String> = vm.own_disks.iter().filter(is_root).cloned().collect();
+    for root in &roots {
+        let request = v1::DeleteVolumeRequest { meta: new_meta(), volume: root.clone() };
+        call!(session.client, VolumeServiceClient, delete, request).await.map_err(|failure| {
+            let cause =
+                format!("container {} is deleted, but not its root disk: {}", vm.name, failure.headline());
+            Failure { cause, ..failure }
+        })?;
+    }
+    report_deletion(&vm, &roots, session)
 }
 
 async fn delete_with_volumes(vm: String, session: &mut Session) -> Result<(), Failure> {

@@ -60,7 +60,10 @@ pub async fn wait(name: &str, client: &Client) -> Result<v1::Vm, Failure> {
     let (begun, mut running_since, object) = (Instant::now(), None, format!("container {name}"));
     loop {
         let vm = call!(client, VmServiceClient, show, v1::VmRef { r#ref: name.to_owned() }).await?;
+        let has_exited = vm.container.as_ref().is_some_and(|status| status.process == "exited");
         match progress(&vm) {
+            // The VM is powering off, which the user's next command must not overtake.
+            _ if has_exited && !vm.host.is_empty() && begun.elapsed() < START_LIMIT => {}
             Progress::Running if running_since.get_or_insert_with(Instant::now).elapsed() < SETTLE_TIME => {}
             Progress::Running | Progress::Completed => return Ok(vm),
             Progress::Starting if client.limit().is_some() || begun.elapsed() < START_LIMIT => {}

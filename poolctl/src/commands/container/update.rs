@@ -10,7 +10,7 @@ use super::{
 use crate::{
     cells::printable,
     client::{Client, call, new_meta},
-    commands::vm::container::settings_of,
+    commands::vm::container::{is_same_image, settings_of},
     failure::{Exit, Failure},
     reference,
     session::Session,
@@ -21,6 +21,7 @@ use proto::{
     TaskId,
     v1::{self, container_service_client::ContainerServiceClient, vm_service_client::VmServiceClient},
 };
+use std::path::Path;
 
 /// Arguments of `poolctl container update`.
 #[derive(Debug, Args)]
@@ -134,11 +135,18 @@ impl UpdateArguments {
             }
             let Source { template, image: new } =
                 Source::resolve(&reference, self.pull.unwrap_or(Policy::Missing), session).await?;
-            if (&new.reference, &new.digest) != (&image.reference, &image.digest) {
+            if !is_same_image(&new, &image) {
                 (request.template, image) = (template, new);
             }
         }
         self.health.apply(&mut wanted, &image)?;
+        let has = |spec: &v1::ContainerSpec, path: &str| {
+            spec.mounts.iter().any(|it| Path::new(path).starts_with(&it.path))
+        };
+        if let Some(path) = image.volumes.iter().find(|path| has(&current, path) && !has(&wanted, path)) {
+            return Err(usage("--remove-volume", printable(&format!("the image needs a volume at {path}")))
+                .with_remedy("mount another one there with --volume"));
+        }
         request.container = (wanted != current).then_some(wanted);
         Ok(request)
     }

@@ -6,7 +6,11 @@ use crate::{
     reference::{self, AnyError},
     sizes,
 };
-use proto::{files, units::text, v1};
+use proto::{
+    files,
+    units::{name, text},
+    v1,
+};
 use ring::digest::{SHA256, digest};
 use std::{
     env::{self, VarError},
@@ -27,19 +31,22 @@ pub fn path(text: &str) -> Result<String, AnyError> {
     Ok(Path::new(text).components().collect::<PathBuf>().display().to_string())
 }
 
-/// Parses `NAME:PATH[:ro][,size=SIZE]`.
-pub fn mount(text: &str) -> Result<v1::ContainerMount, AnyError> {
-    let (volume, rest) = text.split_once(':').ok_or("write NAME:PATH, such as data:/var/lib/data")?;
-    if volume.contains('/') || volume.starts_with(['.', '~']) || rest.starts_with('\\') {
+pub fn check_volume(volume: &str) -> Result<(), AnyError> {
+    if volume.contains(['/', '\\']) || volume.starts_with(['.', '~']) {
         return Err(
             "a host folder can't be mounted, since containers migrate between hosts; name a volume and \
                     fill it with `poolctl container cp`, or use --file for a small file"
                 .into(),
         );
     }
-    if volume.is_empty() {
-        return Err("the volume needs a name".into());
-    }
+    Ok(name::check(volume).map_err(|error| format!("the volume's name is invalid: {error}"))?)
+}
+
+/// Parses `NAME:PATH[:ro][,size=SIZE]`.
+pub fn mount(text: &str) -> Result<v1::ContainerMount, AnyError> {
+    let (volume, rest) = text.split_once(':').ok_or("write NAME:PATH, such as data:/var/lib/data")?;
+    // A Windows folder begins with a drive letter and a colon.
+    check_volume(if rest.starts_with('\\') { text } else { volume })?;
     let mut parts = rest.split([':', ',']);
     let path = path(parts.next().unwrap_or_default())?;
     let mut mount = v1::ContainerMount { volume: volume.to_owned(), path, ..Default::default() };

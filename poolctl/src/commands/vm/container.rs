@@ -8,6 +8,11 @@ pub fn settings_of(vm: &v1::Vm) -> Option<&v1::ContainerSpec> {
     vm.spec.as_ref()?.container.as_deref()
 }
 
+/// Returns whether two images are known to be the same. One that was made from a container has no digest.
+pub fn is_same_image(a: &v1::ContainerImage, b: &v1::ContainerImage) -> bool {
+    !a.digest.is_empty() && (&a.reference, &a.digest) == (&b.reference, &b.digest)
+}
+
 /// Formats an image's reference as Docker does, without the default registry.
 pub fn image(spec: &v1::ContainerSpec) -> String {
     let Some(v1::ContainerImage { reference, kind, template, .. }) = &spec.image else {

@@ -1,3 +1,4 @@
 //! Tests of containers, on a real kernel under emulation.
 
+mod commands;
 mod streams;

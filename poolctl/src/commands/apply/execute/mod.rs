@@ -1,5 +1,6 @@
 //! Carries out a plan, phase by phase. A failure lets its phase finish and skips the later ones.
 
+mod container;
 mod objects;
 mod vm;
 
@@ -8,7 +9,7 @@ use super::{
     step::{Action, Outcome, Phase, Step},
 };
 use crate::{
-    client::Client,
+    commands::container::startup,
     failure::{Exit, Failure},
     session::Session,
     wait,
@@ -29,14 +30,14 @@ pub async fn run(steps: &mut [Step], session: &mut Session) -> Vec<Failure> {
                 end(step, Outcome::Skipped, session);
                 continue;
             }
-            match begin(step, &session.client).await {
+            match begin(step, session).await {
                 Ok(Some(task)) => tasks.push((step, TaskId(task.id))),
                 result => failures.extend(record(step, result.map(drop), session)),
             }
         }
         for (step, task) in tasks {
             let object = format!("vm {}", step.name);
-            let result = match failures.last().filter(|failure| failure.exit == Exit::NoQuorum) {
+            let mut result = match failures.last().filter(|failure| failure.exit == Exit::NoQuorum) {
                 Some(failure) => Err(Failure {
                     object,
                     cause: format!("the result of {task} is unknown"),
@@ -44,6 +45,9 @@ pub async fn run(steps: &mut [Step], session: &mut Session) -> Vec<Failure> {
                 }),
                 None => wait::task(&session.client, task, &object, &format!("waiting for {object}")).await,
             };
+            if result.is_ok() && step.boots_container() {
+                result = startup::wait(&step.name, &session.client).await.map(drop);
+            }
             if result.is_ok() && step.action == Action::Stop {
                 vm::warn_of_power_cut(&step.name, &session.client).await;
             }
@@ -71,8 +75,9 @@ fn end(step: &mut Step, outcome: Outcome, session: &mut Session) {
 }
 
 /// Makes the calls of a step. Returns the task to wait for, so that VMs start and stop in parallel.
-async fn begin(step: &Step, client: &Client) -> Result<Option<v1::Task>, Failure> {
+async fn begin(step: &Step, session: &Session) -> Result<Option<v1::Task>, Failure> {
     let Step { name, current, .. } = step;
+    let client = &session.client;
     let wanted = match (step.action, &step.manifest) {
         (Action::Start, _) => return vm::start(name, client).await,
         (Action::Stop, _) => return vm::stop(name, client).await.map(Some),
@@ -81,8 +86,11 @@ async fn begin(step: &Step, client: &Client) -> Result<Option<v1::Task>, Failure
         _ => return Ok(None),
     };
     match (step.kind, step.action) {
-        (Kind::Vm, Action::Create) => vm::create(name, wanted, client).await,
-        (Kind::Vm, _) => vm::change(step, wanted, client).await,
+        (Kind::Vm, Action::Create) => vm::create(name, wanted, session).await,
+        (Kind::Vm, _) => {
+            vm::change(step, wanted, client).await?;
+            return container::update(step, wanted, session).await;
+        }
         (Kind::Volume, _) if step.phase == Phase::OwnDisks => {
             objects::adopt_volume(name, wanted, client).await
         }

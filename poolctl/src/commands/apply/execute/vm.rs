@@ -1,12 +1,15 @@
 //! The calls for VMs.
 
-use super::objects::{adopt_volume, change_metadata, metadata, resize};
+use super::{
+    container,
+    objects::{adopt_volume, change_metadata, metadata, resize},
+};
 use crate::{
     client::{Client, call, new_meta},
     commands::{
         apply::{
             current::{Current, if_permitted},
-            schema::METADATA,
+            schema::{IMAGE, METADATA},
             settings::{Nic, Settings, list_edits},
             step::{Phase, Step},
         },
@@ -14,6 +17,7 @@ use crate::{
     },
     failure::{Exit, Failure},
     output::warning,
+    session::Session,
     wait,
 };
 use proto::{
@@ -75,7 +79,9 @@ fn spec(wanted: &Settings) -> v1::VmSpec {
 }
 
 fn changes_spec(step: &Step) -> bool {
-    step.changed().iter().any(|key| !METADATA.contains(key) && *key != "disk_size_bytes")
+    step.changed()
+        .iter()
+        .any(|key| !METADATA.contains(key) && *key != "disk_size_bytes" && !key.starts_with("container."))
 }
 
 /// Lets the pool validate a VM's settings, by planning a VM without the devices, which may not exist yet.
@@ -90,6 +96,11 @@ pub async fn rehearse(step: &Step, current: &Current, client: &Client) -> Result
     let becomes_q35 = manifest.settings.text("machine") == "q35";
     base.0.retain(|key, _| !(key.starts_with("pc.") || *key == "hostname" || becomes_q35 && *key == "bus"));
     let mut after = base.with(&manifest.settings);
+    if after.has(IMAGE) {
+        // The image's template, which has these defaults, may not exist yet.
+        after.set_if_absent("vcpus", 1.into());
+        after.set_if_absent("memory_bytes", (512 << 20).into());
+    }
     for key in [
         "disks",
         "nics",
@@ -116,11 +127,13 @@ pub async fn rehearse(step: &Step, current: &Current, client: &Client) -> Result
 }
 
 /// Creates a stopped VM. It starts later, when the rules of its groups exist.
-pub async fn create(name: &str, wanted: &Settings, client: &Client) -> Result<(), Failure> {
+pub async fn create(name: &str, wanted: &Settings, session: &Session) -> Result<(), Failure> {
+    let (client, image) = (&session.client, container::template(wanted, session).await?);
+    let container = image.is_some().then(|| Box::new(container::spec(wanted)));
     let (meta, spec, metadata, object) =
-        (new_meta(), Some(spec(wanted)), metadata(wanted), format!("vm {name}"));
+        (new_meta(), Some(v1::VmSpec { container, ..spec(wanted) }), metadata(wanted), format!("vm {name}"));
     let (name, disk_size_bytes) = (name.to_owned(), wanted.get("disk_size_bytes"));
-    let Some(template) = wanted.given("template") else {
+    let Some(template) = image.or(wanted.given("template")) else {
         let request =
             v1::CreateVmRequest { meta, name, spec, metadata, disk_size_bytes, ..Default::default() };
         let vm = call!(client, Vms, create, request, within INSPECTION_LIMIT).await?;

@@ -134,9 +134,10 @@ fn section(manifest: &mut Manifest, prefix: &str, node: &Node) -> Result<(), Fai
 
 fn field(manifest: &mut Manifest, written: &str, node: &Node) -> Result<(), Failure> {
     let (kind, place) = (manifest.kind, manifest.place.at(node.line));
-    // `seed` and `replicas` are settings or status fields, depending on their form.
+    // `seed`, `container` and `replicas` are settings or status fields, depending on their form.
     let is_seed = written == "seed" && !matches!(node.text(), Some("" | "read" | "unread"));
-    if kind == Kind::Vm && (written == "pc" || is_seed) {
+    let is_container = written == "container" && node.entries().is_none_or(|it| !it.contains_key("mounted"));
+    if kind == Kind::Vm && (matches!(written, "pc" | "container.process") || is_seed || is_container) {
         return section(manifest, &format!("{written}."), node);
     }
     let object = format!("{} {}", kind.word(), manifest.name);
@@ -155,8 +156,9 @@ fn field(manifest: &mut Manifest, written: &str, node: &Node) -> Result<(), Fail
             .invalid(format!("{object}: unknown field `{written}`"))
             .with_remedy(suggestion(kind, written)));
     };
+    let is_absent = node.is_null() && !matches!(of, Type::Arguments | Type::Health);
     // Hosts of earlier releases print an empty `machine`.
-    if node.is_null() || matches!((of, node.text()), (Type::Choice(_), Some(""))) {
+    if is_absent || matches!((of, node.text()), (Type::Choice(_), Some(""))) {
         return Ok(());
     }
     if key == "nics" {

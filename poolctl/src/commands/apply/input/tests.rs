@@ -54,6 +54,10 @@ fn errors_name_their_line() {
         ("apiVersion: v2", "must be pool/v1"),
         ("cmdline: !quiet", "YAML tag"),
         ("cmdline: \u{1b}", "invalid YAML"),
+        ("container: {mounts: [{volume: /srv, path: /srv}]}", "host folder"),
+        ("container: {mounts: [{volume: data}]}", "`path` is missing"),
+        ("container: {files: [{path: /a, mode: 644}]}", "such as 0600"),
+        ("container: {process: {command: sleep 5}}", "list of words"),
         ("\tvcpus: 1", "invalid YAML"),
         ("x-a: &a [*a]", "no anchor"),
         (&format!("x-a: [&a0 x{bomb}]"), "too large"),
@@ -72,13 +76,18 @@ fn the_schema_has_every_printed_field() {
     fn check(kind: Kind, prefix: &str, printed: &Value) {
         for key in printed.as_object().unwrap().keys().map(|key| format!("{prefix}{key}")) {
             let is_known = kind.is_status(&key) || kind.settings().iter().any(|it| it.0 == key);
-            assert!(is_known || ["kind", "name", "spec", "pc"].contains(&&*key), "{kind:?}: {key}");
+            assert!(
+                is_known || ["kind", "name", "spec", "pc", "container.process"].contains(&&*key),
+                "{kind:?}: {key}"
+            );
         }
     }
     check(Kind::Vm, "", &json!(v1::Vm::default()));
     check(Kind::Vm, "", &json!(v1::VmSpec::default()));
     check(Kind::Vm, "pc.", &json!(v1::PcSpec::default()));
     check(Kind::Vm, "seed.", &json!(v1::VmSeed::default()));
+    check(Kind::Vm, "container.", &json!(v1::ContainerSpec::default()));
+    check(Kind::Vm, "container.process.", &json!(v1::ContainerProcess::default()));
     check(Kind::Volume, "", &json!(v1::Volume::default()));
     check(Kind::Network, "", &json!(v1::Network::default()));
     check(Kind::Group, "", &json!(v1::Group::default()));

@@ -4,15 +4,17 @@ use super::tree::Node;
 use crate::{
     commands::{
         apply::{
-            schema::{RETENTION_RULES, Type},
+            schema::{FILE, HEALTH, MOUNT, RETENTION_RULES, Table, Type, short},
             settings::{Nic, is_blank},
         },
         backup::plan::values::{days, time_of_day},
+        container::values as container,
     },
     reference, sizes,
 };
 use proto::{
     CpuLevel, CpuProfile, Ipv4Range, Ipv4Subnet, MacAddress,
+    container::HealthCheck,
     labels::{self, Labels, Selector},
     units::{duration, number, rate},
 };
@@ -53,6 +55,14 @@ pub fn parse(of: Type, node: &Node) -> Result<Value, BadValue> {
         Type::List(of) => list(*of, node),
         Type::Map(of) => entries(node)?.map(|(key, value)| Ok((key, parse(*of, value)?))).collect(),
         Type::Nics => node.items().iter().map(nic).collect(),
+        Type::Arguments | Type::Health if node.is_null() => Ok(Value::Null),
+        Type::Arguments => arguments(node),
+        Type::Health => health(node),
+        Type::Image => image(node),
+        Type::Mounts => node.items().iter().map(mount).collect(),
+        Type::Files => node.items().iter().map(file).collect(),
+        Type::Path => container::path(text(node)?).map(Value::from).map_err(|error| bad(node, error)),
+        Type::Mode => mode(text(node)?).map(Value::from).map_err(|error| bad(node, error)),
         Type::Labels => label_map(node),
         Type::Retention => retention(node),
         Type::SshKeys => scalar(&joined(node, "\n")?),
@@ -150,4 +160,78 @@ fn retention(node: &Node) -> Result<Value, BadValue> {
     }
     rules.retain(|_, count| !is_blank(count));
     Ok(rules.into())
+}
+
+/// Reads a mapping with these `fields` over their `defaults`, of which null marks a required field.
+fn record(node: &Node, fields: Table, mut defaults: Value) -> Result<Value, BadValue> {
+    for (written, value) in entries(node)? {
+        let Some((key, of)) = fields.iter().find(|(key, _)| written == *key || written == short(key)) else {
+            let known: Vec<_> = fields.iter().map(|(key, _)| short(key)).collect();
+            return Err(bad(value, format!("`{written}` is not one of {}", known.join(", "))));
+        };
+        defaults[key] = parse(*of, value)?;
+    }
+    match fields.iter().find(|(key, _)| defaults.get(key).is_some_and(Value::is_null)) {
+        Some((key, _)) => Err(bad(node, format!("`{key}` is missing"))),
+        None => Ok(defaults),
+    }
+}
+
+fn arguments(node: &Node) -> Result<Value, BadValue> {
+    if node.text().is_some_and(|line| line.contains(' ')) {
+        return Err(bad(node, "write a list of words, such as [sh, -c, \"sleep 5\"]"));
+    }
+    node.items().iter().map(text).collect()
+}
+
+/// Reads an image's name, or takes it from the printed form.
+fn image(node: &Node) -> Result<Value, BadValue> {
+    let Some(printed) = node.entries() else { return Ok(text(node)?.into()) };
+    let mut names = ["reference", "template"].into_iter().filter_map(|key| printed.get(key)?.text());
+    Ok(names.find(|name| !name.is_empty()).unwrap_or_default().into())
+}
+
+fn health(node: &Node) -> Result<Value, BadValue> {
+    let mut defaults = json!(HealthCheck::default());
+    defaults["command"] = Value::Null;
+    let mut check = record(node, HEALTH, defaults.clone())?;
+    for (key, _) in HEALTH {
+        if check[key] == 0 {
+            check[key] = defaults[key].take();
+        }
+    }
+    Ok(check)
+}
+
+fn mount(node: &Node) -> Result<Value, BadValue> {
+    let Some(text) = node.text() else {
+        let mount = record(node, MOUNT, json!({"volume": null, "path": null, "read_only": false}))?;
+        let checked = container::check_volume(mount["volume"].as_str().unwrap_or_default());
+        return checked.map(|()| mount).map_err(|error| bad(node, error));
+    };
+    let parsed = container::mount(text).map_err(|error| bad(node, error))?;
+    let mut mount = json!(parsed);
+    if parsed.size_bytes > 0 {
+        mount["size_bytes"] = parsed.size_bytes.into();
+    }
+    Ok(mount)
+}
+
+fn file(node: &Node) -> Result<Value, BadValue> {
+    let mut file = record(node, FILE, json!({"path": null, "mode": container::MODE_DEFAULT}))?;
+    if let Some(content) = file["content"].as_str() {
+        if content.len() as u64 > container::CONTENT_BYTES_MAX {
+            return Err(bad(node, "a file has at most 64 KiB"));
+        }
+        file["sha256"] = container::sha256(content.as_bytes()).into();
+    }
+    Ok(file)
+}
+
+/// Reads permission bits, which are printed in decimal, and octal if they begin with 0.
+fn mode(text: &str) -> Result<u32, reference::AnyError> {
+    match text.parse::<u32>() {
+        Ok(decimal) if !text.starts_with('0') => container::mode(&format!("{decimal:o}")),
+        _ => container::mode(text.trim_start_matches("0o")),
+    }
 }

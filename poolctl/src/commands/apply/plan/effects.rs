@@ -46,6 +46,11 @@ pub fn predict(
         by_dhcp.for_each(|difference| difference.effect = Effect::Reboot);
         return Ok(());
     }
+    if step.changes_container() {
+        let settings = step.fields.iter_mut().filter(|it| !METADATA.contains(&it.field));
+        settings.for_each(|difference| difference.effect = Effect::Restart);
+        return Ok(());
+    }
     let guest = Guest { vm, running: Settings::of(Kind::Vm, vm), before, after };
     step.pending.clone_from(&vm.pending);
     for Difference { field, effect, .. } in &mut step.fields {

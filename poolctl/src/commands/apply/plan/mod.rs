@@ -1,5 +1,6 @@
 //! Compares the manifests with the pool, and returns the steps in the order of their dependencies. It makes no calls.
 
+mod container;
 mod devices;
 mod effects;
 mod prune;
@@ -9,7 +10,7 @@ mod vm;
 use super::{
     current::{Current, Reference, is_booted, references},
     manifest::{Manifest, Overridden},
-    schema::Kind,
+    schema::{Kind, MOUNTS},
     settings::{Settings, show},
     step::{Action, Phase, Step},
 };
@@ -93,7 +94,9 @@ impl Planner<'_> {
         let known: BTreeSet<_> = references(before).into_iter().map(|it| (it.kind.word(), it.name)).collect();
         for Reference { key, kind, name } in references(&manifest.settings) {
             let object = (kind.word(), name.clone());
-            if self.current.lacks(&kind, &name)
+            // The pool creates the missing volumes of a container.
+            if key != MOUNTS
+                && self.current.lacks(&kind, &name)
                 && !self.declared.contains(&object)
                 && !known.contains(&object)
             {

@@ -56,7 +56,7 @@ pub fn feature_level(manifest: &Manifest, step: &Step, level: u32) -> Result<(),
             .1
             .iter()
             .any(|it| step.current.macs().contains(&it.mac)),
-        _ => manifest.kind == Kind::BackupPlan,
+        _ => manifest.kind == Kind::BackupPlan || key.starts_with("container."),
     };
     let Some(key) = step.changed().into_iter().find(is_newer).filter(|_| level < LEVEL_OF_0_3) else {
         return Ok(());

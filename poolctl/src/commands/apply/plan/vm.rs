@@ -1,11 +1,11 @@
 //! Checks the manifest of a VM, and completes it so that it compares equal to the VM that it has created.
 
-use super::rules;
+use super::{container, rules};
 use crate::{
     commands::apply::{
         current::Current,
         manifest::Manifest,
-        schema::{Kind, short},
+        schema::{IMAGE, Kind, short},
         settings::{Nic, Settings},
         step::{Action, Phase, Step},
     },
@@ -24,7 +24,9 @@ pub fn new_disks(manifest: &Manifest, current: &Current) -> Vec<(String, u64)> {
     }
     let template = current.template(manifest.settings.text("template"));
     let mut sizes = template.into_iter().flat_map(|template| template.disk_bytes.iter().copied());
-    let first = manifest.settings.given(DISK_SIZE).or(sizes.next());
+    // The size of a container's image is unknown before the pull.
+    let first =
+        manifest.settings.given(DISK_SIZE).or(sizes.next()).or(manifest.settings.has(IMAGE).then_some(0));
     let name = |position| disk_name(&manifest.name, position, |name| current.volumes.contains_key(name));
     (0..).map(name).zip(first.into_iter().chain(sizes)).collect()
 }
@@ -32,8 +34,10 @@ pub fn new_disks(manifest: &Manifest, current: &Current) -> Vec<(String, u64)> {
 pub fn complete(manifest: &mut Manifest, before: &mut Settings, current: &Current) -> Result<(), Failure> {
     let vm = current.vms.get(&manifest.name);
     cloud_init(manifest, vm)?;
+    container::complete(manifest, before, current)?;
     match vm {
         Some(vm) => existing(manifest, before, vm, current)?,
+        None if manifest.settings.has(IMAGE) => rules::size(manifest, DISK_SIZE, 0)?,
         None => new(manifest, current)?,
     }
     let Some(key) = manifest.settings.first_of("pc.") else { return Ok(()) };
@@ -148,7 +152,7 @@ fn with_present_macs(mut wanted: Vec<Nic>, mut present: Vec<Nic>) -> Vec<Nic> {
 
 fn cloud_init(manifest: &mut Manifest, vm: Option<&v1::Vm>) -> Result<(), Failure> {
     let Some(first) = manifest.settings.first_of("seed.") else { return Ok(()) };
-    if vm.is_none() && manifest.settings.has("template") {
+    if vm.is_none() && (manifest.settings.has("template") || manifest.settings.has(IMAGE)) {
         if seed::has_network_section(manifest.settings.text("seed.user_data").as_bytes()) {
             manifest
                 .warn("seed.user_data", "cloud-init ignores `network:` in user data; use `network_config`");
