@@ -7,6 +7,7 @@ pub use nix::sys::signal::Signal;
 use nix::sys::signal::kill;
 use nix::unistd::Pid;
 use std::fs;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -98,7 +99,7 @@ impl ProcessId {
     /// # Errors
     /// Fails if the process has exited.
     pub fn rss_bytes(self) -> Result<u64> {
-        self.status_bytes("VmRSS:")
+        self.memory_field("status", "VmRSS:")
     }
 
     /// Returns the highest resident set size so far, in bytes.
@@ -106,12 +107,20 @@ impl ProcessId {
     /// # Errors
     /// Fails if the process has exited.
     pub fn peak_rss_bytes(self) -> Result<u64> {
-        self.status_bytes("VmHWM:")
+        self.memory_field("status", "VmHWM:")
     }
 
-    fn status_bytes(self, key: &str) -> Result<u64> {
-        let status = fs::read_to_string(format!("/proc/{}/status", self.pid))?;
-        kib_field(&status, key).with_context(|| format!("no {key} in /proc/PID/status"))
+    /// Returns the resident memory with its page tables, in bytes. Shared pages are divided among their processes.
+    ///
+    /// # Errors
+    /// Fails if the process has exited.
+    pub fn proportional_bytes(self) -> Result<u64> {
+        Ok(self.memory_field("smaps_rollup", "Pss:")? + self.memory_field("status", "VmPTE:")?)
+    }
+
+    fn memory_field(self, file: &str, key: &str) -> Result<u64> {
+        let text = fs::read_to_string(format!("/proc/{}/{file}", self.pid))?;
+        kib_field(&text, key).with_context(|| format!("no {key} in /proc/PID/{file}"))
     }
 
     /// Returns the process's command-line arguments.
@@ -167,6 +176,21 @@ impl VmProcess {
     pub fn guest_resident_bytes(&self) -> Result<u64> {
         let smaps = fs::read_to_string(format!("/proc/{}/smaps", self.process.pid))?;
         Ok(guest_resident_bytes(&smaps))
+    }
+
+    /// Returns the allocated guest memory, mapped or not, and the process's other resident memory with its page tables.
+    ///
+    /// # Errors
+    /// Fails if the process has exited, or does not run the built-in engine.
+    pub fn held_bytes(&self) -> Result<[u64; 2]> {
+        let files = fs::read_dir(format!("/proc/{}/map_files", self.process.pid))?;
+        let is_guest =
+            |link: &PathBuf| fs::read_link(link).is_ok_and(|to| is_guest_memory(&to.to_string_lossy()));
+        let guest =
+            files.flatten().map(|file| file.path()).find(is_guest).context("no guest memory is mapped")?;
+        let own =
+            self.process.memory_field("smaps_rollup", "Rss:")?.saturating_sub(self.guest_resident_bytes()?);
+        Ok([fs::metadata(guest)?.blocks() * 512, own + self.process.memory_field("status", "VmPTE:")?])
     }
 }
 

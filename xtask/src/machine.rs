@@ -88,6 +88,18 @@ const BENCH_STORAGE_TOOLS: [(&str, &str); 2] = [("fio", "fio"), ("nbdkit", "nbdk
 const BENCH_BACKUP_TOOLS: [(&str, &str); 3] =
     [("restic", "restic"), ("fio", "fio"), ("nbdcopy", "libnbd-bin")];
 
+const BENCH_CONTAINER_TOOLS: [(&str, &str); 2] = [("crun", "crun"), ("docker-registry", "docker-registry")];
+
+/// Tools that compile a kernel.
+const KERNEL_TOOLS: [(&str, &str); 6] = [
+    ("make", "make"),
+    ("flex", "flex"),
+    ("bison", "bison"),
+    ("bc", "bc"),
+    ("xz", "xz-utils"),
+    ("/usr/include/libelf.h", "libelf-dev"),
+];
+
 const BENCH_CEPH_TOOLS: [(&str, &str); 4] =
     [("ceph-mon", "ceph-mon"), ("ceph-osd", "ceph-osd"), ("ceph-mgr", "ceph-mgr"), ("rbd", "ceph-common")];
 
@@ -146,6 +158,8 @@ const ALL_TOOLS: &[&[(&str, &str)]] = &[
     &DISK_TOOLS,
     &BENCH_TOOLS,
     &BENCH_STORAGE_TOOLS,
+    &BENCH_CONTAINER_TOOLS,
+    &KERNEL_TOOLS,
     &BENCH_CEPH_TOOLS,
     &LAB_TOOLS,
     &GUEST_TOOLS,
@@ -242,6 +256,22 @@ pub fn prepare_bench_storage() -> Result<()> {
 pub fn prepare_bench_backup() -> Result<()> {
     prepare_build_and_run()?;
     install(&BENCH_BACKUP_TOOLS)
+}
+
+/// Ensures that the tools for the container benchmark are installed; it needs no KVM.
+pub fn prepare_bench_containers() -> Result<()> {
+    prepare_lab()?;
+    install(&[&BENCH_CONTAINER_TOOLS[..], &LAB_DEBIAN_TOOLS].concat())
+}
+
+/// Ensures that a recipe in `tests/systems` has the tools that it needs besides those of the lab.
+pub fn prepare_recipe(name: &str) -> Result<()> {
+    match name {
+        _ if build::is_prebuilt() => Ok(()),
+        "systemd" => install(&LAB_DEBIAN_TOOLS),
+        "small-kernel" => install(&KERNEL_TOOLS),
+        _ => Ok(()),
+    }
 }
 
 /// Ensures that Ceph is installed, as a reference for the storage benchmark.

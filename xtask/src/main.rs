@@ -13,6 +13,7 @@
 
 mod bench;
 mod build;
+mod containers;
 mod demo;
 mod guard;
 mod lab;
@@ -45,6 +46,9 @@ enum Command {
         /// Boots a Debian image instead, logs in over SSH, and live-migrates the VM during the session
         #[arg(long)]
         debian: bool,
+        /// Runs nginx from a container image instead, migrates it and kills its host
+        #[arg(long, conflicts_with_all = ["debian", "keep"])]
+        container: bool,
         /// Starts a pool with its web console instead, and keeps it running until you press Ctrl-C
         #[arg(long, conflicts_with = "debian")]
         keep: bool,
@@ -108,6 +112,8 @@ enum Command {
         /// Scenarios to run; all by default
         scenarios: Vec<String>,
     },
+    /// Runs a container scenario of the lab on this machine, emulated if its KVM can't run Linux
+    Containers { scenario: containers::Scenario },
     /// Cleans up leftovers of the parent process once standard input is closed
     #[command(name = guard::COMMAND, hide = true)]
     CollectLeftovers,
@@ -123,6 +129,7 @@ fn main() -> Result<ExitCode> {
     match Arguments::parse().command {
         Command::Demo { keep: true, .. } => demo::keep()?,
         Command::Demo { debian: true, .. } => demo::debian::run()?,
+        Command::Demo { container: true, .. } => demo::container::run()?,
         Command::Demo { .. } => demo::run()?,
         Command::Test(options) => test::run(&options)?,
         Command::TestStep { name } => test::run_step(&name)?,
@@ -149,6 +156,7 @@ fn main() -> Result<ExitCode> {
         Command::Lab { scenarios, .. } if scenarios == [lab::kubernetes::NAME] => lab::kubernetes::run()?,
         Command::Lab { scenarios, dev: true, .. } => lab::run(&scenarios, build::Profile::Dev)?,
         Command::Lab { scenarios, .. } => lab::run(&scenarios, build::Profile::Release)?,
+        Command::Containers { scenario } => containers::run(scenario)?,
         Command::CollectLeftovers => guard::run(),
         Command::Chaos { arguments } => return chaos(&arguments),
     }

@@ -2,12 +2,12 @@
 //! so that a failed run identifies it.
 
 use crate::Steps;
-use crate::migrations::MigrationStats;
 use crate::network;
 use crate::system::{System, import};
 use anyhow::{Context as _, Result, bail, ensure};
 use serde_json::{Value, json};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use tests::guest::migrations::MigrationStats;
 use tests::guest::ssh::SshClient;
 use tests::wait::wait_for;
 use tests::{Pool, output};

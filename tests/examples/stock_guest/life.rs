@@ -1,12 +1,12 @@
 //! Life cycle of a cloud image: import, SSH login, live migration and cloning.
 
 use crate::Steps;
-use crate::migrations::MigrationStats;
 use crate::network;
 use crate::system::{System, import};
 use anyhow::{Context as _, Result, ensure};
 use serde_json::{Value, json};
 use tests::Pool;
+use tests::guest::migrations::MigrationStats;
 use tests::guest::ssh::SshClient;
 
 /// Disk size for the VMs. The image has 2 GiB, so the guests must grow their root file systems.

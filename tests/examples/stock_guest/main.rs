@@ -15,15 +15,14 @@ mod booted;
 mod host_failures;
 mod life;
 mod loads;
-mod migrations;
 mod network;
 mod system;
 
 use anyhow::{Context as _, Result, bail, ensure};
-use migrations::MigrationStats;
 use network::Stream;
 use serde_json::{Value, json};
 use std::time::{Duration, Instant};
+use tests::guest::migrations::MigrationStats;
 use tests::guest::serial::{Guest, Login};
 use tests::{Network, Pool, output};
 
@@ -31,9 +30,6 @@ use tests::{Network, Pool, output};
 /// large one 300 MiB to two.
 const SMALL_IMPORT_DEADLINE: Duration = Duration::from_secs(120);
 const LARGE_IMPORT_DEADLINE: Duration = Duration::from_secs(900);
-
-/// Number of lines of each log to print when a run fails.
-const SHOWN_LINES: usize = 25;
 
 /// Size in MiB of the busybox guest's second disk, before and after the resize.
 const DATA_MIB: u64 = 16;
@@ -70,24 +66,12 @@ fn main() -> Result<()> {
         "booted" => booted::run(&pool, disk, last, &steps),
         _ => bail!("there is no guest `{kind}`"),
     };
-    let details = details.inspect_err(|_| show_logs(&pool))?;
+    let details = details.inspect_err(|_| pool.print_logs())?;
     println!("{details}");
     if let Some(path) = std::env::var_os("LAB_DETAILS") {
         std::fs::write(path, details.to_string())?;
     }
     Ok(())
-}
-
-/// Prints the tail of every log to the console, because the lab machine and its files are discarded after the run.
-fn show_logs(pool: &Pool) {
-    let folder = std::env::temp_dir().join("stock-guest-logs");
-    pool.copy_logs(&folder);
-    for entry in std::fs::read_dir(&folder).into_iter().flatten().flatten() {
-        let text = std::fs::read_to_string(entry.path()).unwrap_or_default();
-        let lines: Vec<_> = text.lines().collect();
-        println!("── {}", entry.path().display());
-        println!("{}", lines[lines.len().saturating_sub(SHOWN_LINES)..].join("\n"));
-    }
 }
 
 /// Imports `disk` as the volume `root` and waits until all replicas are in sync. On one emulated CPU, the guest and a

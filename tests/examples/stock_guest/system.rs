@@ -1,8 +1,8 @@
 //! A Debian VM with cloud-init that tests log in to over SSH, as an operator would.
 
-use crate::migrations::MigrationStats;
 use anyhow::{Context as _, Result, bail, ensure};
 use std::time::{Duration, Instant};
+use tests::guest::migrations::MigrationStats;
 use tests::guest::ssh::{Login, SshClient};
 use tests::{Pool, output};
 

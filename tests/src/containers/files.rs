@@ -2,9 +2,9 @@
 
 use crate::artefact_cache::CacheEntry;
 use crate::binaries::{Binaries, target_dir};
-use crate::guest::cpio::Archive;
-use crate::guest::kernel::Kernel;
-use crate::guest::systems;
+use crate::debian::cpio::Archive;
+use crate::debian::kernel::Kernel;
+use crate::debian::systems;
 use crate::output;
 use crate::wait::PATIENCE;
 use anyhow::{Context as _, Result};

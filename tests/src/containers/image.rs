@@ -1,6 +1,6 @@
 //! Container images from the recipes in `tests/systems`. Each is built on first use, which can fail.
 
-use crate::guest::systems;
+use crate::debian::systems;
 use anyhow::Result;
 use std::path::PathBuf;
 

@@ -1,11 +1,13 @@
 //! Nested-lab scenarios that run an unmodified Linux directly on the VMM. `cargo xtask lab` runs them.
 //!
-//! A scenario types commands into the guest's serial console and reads their output; no project code runs in the guest.
+//! A scenario types commands into the guest's serial console and reads their output. Only `container` runs project
+//! code in the guest.
 
 #![expect(clippy::print_stdout, reason = "a program that talks to a person")]
 
 mod bench;
 mod bus;
+mod container;
 mod debian;
 mod first_boot;
 mod guest;
@@ -32,6 +34,7 @@ fn main() -> Result<()> {
         "linux" => linux::run()?,
         "boots" => linux::boots(number(2)?)?,
         "bus" => bus::run()?,
+        "container" => container::run()?,
         "debian" => debian::run()?,
         "first-boot" => first_boot::run()?,
         "bench" => bench::run()?,

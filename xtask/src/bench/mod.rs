@@ -3,6 +3,7 @@
 mod backup;
 mod comparison;
 mod console;
+mod containers;
 mod contention;
 mod control;
 mod disk;
@@ -29,6 +30,8 @@ pub enum Bench {
     Backup(backup::Options),
     /// The web console of a pool with 2,000 VMs, compared with its performance budgets
     Console(console::Options),
+    /// Memory, start, pull and copy of a container, compared with a VM, qemu's microvm, crun and skopeo
+    Containers(containers::Options),
     /// Flushed writes of a volume while a migration or a resync fills its link, compared with an idle link
     Contention(contention::Options),
     /// The control plane of three local hosts, compared with its performance targets
@@ -52,6 +55,7 @@ impl Bench {
         match self {
             Self::Backup(options) => backup::run(options, environment),
             Self::Console(options) => console::run(options, environment),
+            Self::Containers(options) => containers::run(options, environment),
             Self::Contention(options) => contention::run(options, environment),
             Self::Control(options) => control::run(options, environment),
             Self::Life(options) => life::run(options, environment),

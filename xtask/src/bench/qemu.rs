@@ -2,8 +2,8 @@
 
 use super::guest::{GuestSpec, Machine, MigrationMetrics, TARGET_MEMORY_BYTES, WalkProgress};
 use super::memory::FreeMemory;
+use ::tests::debian::systems::newer_qemu;
 use ::tests::fabric::in_namespace;
-use ::tests::guest::systems::newer_qemu;
 use ::tests::{Accelerator, Pool, Running, wait_until};
 use anyhow::{Context, Result, bail};
 use serde_json::{Value, json};

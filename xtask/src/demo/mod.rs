@@ -1,6 +1,7 @@
 //! `cargo xtask demo`: demonstrates live migration and failover on this machine, with real daemons, a real guest and a
 //! killed host.
 
+pub mod container;
 pub mod debian;
 
 use crate::build::{self, Profile};

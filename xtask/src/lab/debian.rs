@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use tests::artefact_cache::CacheEntry;
 use tests::debian::bootstrap;
-use tests::guest::kernel::only_entry;
+use tests::debian::kernel::only_entry;
 
 const RELEASE: &str = "bookworm";
 

@@ -15,8 +15,10 @@ use crate::build::Profile;
 use anyhow::{Context, Result};
 use std::fs;
 use std::path::{Path, PathBuf};
-use tests::guest::cpio::Archive;
-use tests::guest::kernel::Kernel;
+use tests::containers::{GUEST_FILES, INSTALLED, guest_files_of};
+use tests::debian::cpio::Archive;
+use tests::debian::kernel::Kernel;
+use tests::debian::systems;
 
 /// Kernel modules of the lab machine: KVM, its own disks, loop devices for host disks, and networking between and out
 /// of namespaces.
@@ -109,6 +111,7 @@ impl Contents<'_> {
         pack_busybox(&mut archive, include_str!("init.sh"))?;
         pack_modules(&mut archive, self.kernel, &LAB_MODULES)?;
         self.pack_programs(&mut archive, cache)?;
+        self.pack_container_files(&mut archive)?;
         archive.copy("lab/target/guests/x86_64-unknown-linux-gnu/release/probe", &::tests::build_probe()?)?;
         archive.copy("lab/guest/vmlinuz", &self.kernel.image)?;
         archive.copy("lab/guest/initrd", &guest)?;
@@ -126,6 +129,23 @@ impl Contents<'_> {
         self.scenarios.iter().any(|scenario| scenario.needs(need))
     }
 
+    fn pack_container_files(&self, archive: &mut Archive) -> Result<()> {
+        if self.needs(Need::GuestFiles) {
+            let files = guest_files_of(&self.profile.directory())?;
+            for name in GUEST_FILES {
+                archive.copy(&format!("{INSTALLED}/{name}"), &files.join(name))?;
+            }
+            archive.copy("sbin/mke2fs", &programs::find("mke2fs")?)?;
+        }
+        for need in self.scenarios.iter().flat_map(|scenario| scenario.needs) {
+            if let Need::Built(recipe, file) = need {
+                crate::machine::prepare_recipe(recipe)?;
+                archive.copy(&format!("lab/systems/{recipe}/{file}"), &systems::build(recipe)?.join(file))?;
+            }
+        }
+        Ok(())
+    }
+
     fn pack_programs(&self, archive: &mut Archive, cache: &Path) -> Result<()> {
         let stripped = cache.join("bin");
         fs::create_dir_all(&stripped)?;
@@ -141,6 +161,7 @@ impl Contents<'_> {
             (&LOGIN_TOOLS, Need::Cloud),
             (&TEST_TOOLS, Need::Tests),
             (&QEMU, Need::Qemu),
+            (&["crun"], Need::Crun),
         ];
         let needed = tools.iter().filter(|(_, need)| self.needs(*need)).flat_map(|(tools, _)| *tools);
         for tool in needed.chain(&VMM_TEST_TOOLS) {

@@ -47,7 +47,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
-use tests::guest::kernel::Kernel;
+use tests::debian::kernel::Kernel;
 
 /// Size of the lab machine's scratch disk: enough for three replicas of a Debian disk, plus spare space.
 const SCRATCH_BYTES: u64 = 8 << 30;
@@ -128,6 +128,12 @@ pub fn details(name: &str) -> Result<Value> {
     let text = fs::read_to_string(&path).with_context(|| format!("read {}", path.display()))?;
     let results: Value = serde_json::from_str(&text)?;
     Ok(results["scenarios"][0]["details"].clone())
+}
+
+/// Prints a scenario's details, and inside the lab machine adds them to its results.
+pub fn report(details: &Value) -> Result<()> {
+    println!("{details}");
+    std::env::var_os("LAB_DETAILS").map_or(Ok(()), |path| Ok(fs::write(path, details.to_string())?))
 }
 
 /// Runs the lab scenarios that replace the tests that a machine without KVM cannot run.

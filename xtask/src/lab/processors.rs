@@ -5,8 +5,8 @@
 
 use crate::{build, machine};
 use anyhow::Result;
-use tests::guest::kernel::Kernel;
-use tests::guest::systems::newer_qemu;
+use tests::debian::kernel::Kernel;
+use tests::debian::systems::newer_qemu;
 
 /// Module path of the CPU emulation test, which other runs of the long tests skip.
 pub const TEST: &str = "cpu::recorded::emulated";

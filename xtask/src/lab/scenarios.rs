@@ -25,6 +25,12 @@ pub enum Need {
     Qemu,
     /// QEMU, swtpm and firmware at their usual paths, for q35 VMs.
     Q35,
+    /// The guest files of containers.
+    GuestFiles,
+    /// A file that a recipe in `tests/systems` builds: the recipe's name, and the file's.
+    Built(&'static str, &'static str),
+    /// crun, as a reference for benchmarks.
+    Crun,
 }
 
 /// A test or benchmark that runs inside the lab machine.
@@ -55,17 +61,28 @@ const SCENARIO: Scenario =
 /// Scenarios that `cargo xtask lab --quick` runs, as does `cargo xtask test` before its chaos campaign. They cover what
 /// a host whose KVM interprets guest code cannot test. The VMM's own tests are not included, because they also run
 /// outside the lab.
-pub const QUICK: [&str; 2] = ["linux", "hops"];
+pub const QUICK: [&str; 3] = ["linux", "hops", "agent"];
 
 /// Scenarios that `cargo xtask test` runs on a host without KVM. They include neither `tests` nor a chaos campaign:
 /// with three daemons under emulation, ten minutes of work takes hours.
-pub const STAND_IN: [&str; 7] = ["machine", "process", "linux", "bus", "hops", "demo", "pool"];
+pub const STAND_IN: [&str; 8] = ["machine", "process", "linux", "bus", "hops", "agent", "demo", "pool"];
 
 /// Overall timeout of the quick scenarios, including package downloads; twice their duration on a slow host.
 pub const QUICK_SECONDS_MAX: u64 = 600;
 
+/// The small kernel, followed by the prerequisites of the container benchmark.
+const SMALL_KERNEL_NEEDS: &[Need] = &[
+    Need::Built("small-kernel", "vmlinux"),
+    Need::Built("systemd", "image.tar"),
+    Need::Built("systemd", "disk"),
+    Need::Pool,
+    Need::GuestFiles,
+    Need::Qemu,
+    Need::Crun,
+];
+
 /// All lab scenarios, in the order in which they run.
-pub static SCENARIOS: [Scenario; 26] = [
+pub static SCENARIOS: [Scenario; 31] = [
     Scenario {
         name: "machine",
         about: "the VMM's tests, with the probe guest on the lab's KVM",
@@ -89,6 +106,13 @@ pub static SCENARIOS: [Scenario; 26] = [
         name: "hops",
         about: "repeated live migration of a guest with two vCPUs under CPU, timer and disk load",
         script: "/lab/bin/vmm-lab hops 2 && test -s $LAB_DETAILS",
+        ..SCENARIO
+    },
+    Scenario {
+        name: "agent",
+        about: "a container boots from the guest files, and migrates during an exec session",
+        needs: &[Need::GuestFiles],
+        script: "/lab/bin/vmm-lab container && test -s $LAB_DETAILS",
         ..SCENARIO
     },
     Scenario {
@@ -129,6 +153,32 @@ pub static SCENARIOS: [Scenario; 26] = [
         seconds: 1500,
         needs: &[Need::Pool, Need::Small],
         script: "/lab/target/debug/tests-stock_guest small /dev/lab/small 4 && test -s $LAB_DETAILS",
+        ..SCENARIO
+    },
+    Scenario {
+        name: "containers",
+        about: "nginx migrates with an open exec; PostgreSQL migrates and loses its host under a writing client",
+        seconds: 3000,
+        needs: &[
+            Need::Pool,
+            Need::GuestFiles,
+            Need::Built("nginx", "image.tar"),
+            Need::Built("postgres", "image.tar"),
+        ],
+        script: "exec /lab/target/debug/xtask containers applications",
+        ..SCENARIO
+    },
+    Scenario {
+        name: "podman",
+        about: "a whole-system container with systemd runs Podman, and migrates",
+        seconds: 3000,
+        needs: &[
+            Need::Pool,
+            Need::GuestFiles,
+            Need::Built("systemd", "root.tar.gz"),
+            Need::Built("busybox", "image.tar"),
+        ],
+        script: "exec /lab/target/debug/xtask containers system",
         ..SCENARIO
     },
     Scenario {
@@ -258,6 +308,22 @@ pub static SCENARIOS: [Scenario; 26] = [
         script: "/lab/bin/vmm-lab bench && test -s $LAB_DETAILS",
     },
     Scenario {
+        name: "density",
+        about: "memory, start and copy of a container; part of `cargo xtask bench containers`",
+        seconds: 3000,
+        usual: false,
+        needs: SMALL_KERNEL_NEEDS.split_at(1).1,
+        script: "exec /lab/target/debug/xtask bench containers",
+    },
+    Scenario {
+        name: "small-kernel",
+        about: "the same, and a container's memory with a small kernel",
+        seconds: 3000,
+        usual: false,
+        needs: SMALL_KERNEL_NEEDS,
+        script: "exec /lab/target/debug/xtask bench containers --small-kernel",
+    },
+    Scenario {
         name: "plug",
         about: "disk hot-plug latency in Linux, compared with qemu's q35; part of `cargo xtask bench life --changes`",
         seconds: 600,
@@ -281,15 +347,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_unique_and_the_quick_ones_need_nothing() {
+    fn names_are_unique_and_the_quick_ones_need_nothing_slow() {
         for (index, scenario) in SCENARIOS.iter().enumerate() {
             assert!(SCENARIOS[..index].iter().all(|other| other.name != scenario.name), "{}", scenario.name);
         }
         assert!(named(&STAND_IN).is_ok(), "a listed scenario does not exist");
         for scenario in named(&QUICK).unwrap() {
             assert!(
-                scenario.needs.is_empty(),
-                "{} is a quick scenario and must have no prerequisites",
+                scenario.needs.iter().all(|need| *need == Need::GuestFiles),
+                "{} is a quick scenario and must have no slow prerequisites",
                 scenario.name
             );
         }

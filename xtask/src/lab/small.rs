@@ -15,8 +15,8 @@ use std::fs;
 use std::os::unix::fs::{PermissionsExt as _, symlink};
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use tests::guest::cpio::Archive;
-use tests::guest::kernel::Kernel;
+use tests::debian::cpio::Archive;
+use tests::debian::kernel::Kernel;
 
 const DISK_BYTES: u64 = 64 << 20;
 

@@ -1,11 +1,10 @@
 //! The files of the package `poold-guest`, and the notices for the programs from Debian in them.
 
-use super::files::{place, write};
 use super::{Packer, notices};
 use crate::build::Profile;
 use crate::machine;
 use ::tests::containers::{INSTALLED, pack_guest_files};
-use ::tests::guest::systems;
+use ::tests::debian::systems;
 use anyhow::{Context, Result};
 use std::fs;
 use std::path::Path;
@@ -38,13 +37,13 @@ pub fn stage(packer: &Packer<'_>, tree: &Path) -> Result<String> {
         // A release gets Debian's current security updates.
         fs::remove_dir_all(systems::build("guest")?).context("remove the cached kernel")?;
     }
-    let folder = tree.join(INSTALLED);
-    fs::create_dir_all(&folder).with_context(|| format!("create {}", folder.display()))?;
+    let (folder, doc) = (tree.join(INSTALLED), tree.join("usr/share/doc").join(NAME));
+    [&folder, &doc]
+        .into_iter()
+        .try_for_each(fs::create_dir_all)
+        .context("create the package's directories")?;
     pack_guest_files(packer.programs, &folder)?;
-    write(
-        &place(tree, &format!("usr/share/doc/{NAME}/sources"))?,
-        &format!("{SOURCES}\n{}", read("sources")?),
-    )?;
+    fs::write(doc.join("sources"), format!("{SOURCES}\n{}", read("sources")?)).context("list the sources")?;
     let mut text = format!("{}\n{}", notices::of(&[NAME])?, read("notices")?);
     // Debian's notices refer to these texts, which other distributions lack.
     for licence in ["GPL-2", "LGPL-2", "LGPL-2.1"] {

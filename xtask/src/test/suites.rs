@@ -4,9 +4,10 @@
 //! holds for minutes.
 
 use super::record;
-use crate::build::{cargo, prebuilt};
+use crate::build::{Profile, cargo, prebuilt};
 use crate::together::{self, Job};
 use ::tests::binaries::{ALL_PACKAGES, PROGRAMS, build_probe, forget_this_package};
+use ::tests::containers::guest_files_of;
 use ::tests::preload::kvm_placeholder;
 use ::tests::turn::TIMES_VARIABLE;
 use anyhow::{Context, Result, ensure};
@@ -97,10 +98,11 @@ impl Suite {
     }
 }
 
-/// Builds the programs, these integration tests, and the probe guest.
+/// Builds the programs, these integration tests, the probe guest and the guest files of containers.
 pub fn build_programs(end_to_end: &[&str]) -> Result<()> {
     let tests = end_to_end.iter().flat_map(|name| ["--test", name]);
     build(cargo(&["build", "--workspace", PROGRAMS]).args(tests), END_TO_END_LIST)?;
+    guest_files_of(&Profile::Dev.directory())?;
     build_probe().map(drop)
 }
 

@@ -3,7 +3,7 @@
 use super::support::{VM, import, poolctl, start_pool};
 use anyhow::Result;
 use tests::guest::serial::{Guest, Login};
-use tests::{Pool, guest::systems};
+use tests::{Pool, debian::systems};
 
 /// Starts a pool with a stopped VM on the imported disk. The pool has to find the firmware and the loader itself.
 pub fn pool_with_vm(flags: &str) -> Result<Pool> {

@@ -9,7 +9,7 @@ use std::time::Duration;
 use tests::binaries::workspace_dir;
 use tests::guest::serial::{Guest, Login};
 use tests::wait::wait_for;
-use tests::{Follower, Pool, Running, alone, guest::systems};
+use tests::{Follower, Pool, Running, alone, debian::systems};
 
 /// Timeout for each half of the installation.
 const INSTALL_DEADLINE: Duration = Duration::from_secs(3600);

@@ -4,7 +4,7 @@ use super::support::{VM, import, migrate, poolctl, start_pool};
 use anyhow::{Context as _, Result, ensure};
 use std::fs;
 use tests::wait::{PATIENCE, wait_for};
-use tests::{Follower, alone, guest::systems};
+use tests::{Follower, alone, debian::systems};
 
 /// The host with the newer QEMU.
 const NEWER: &str = "h3";

@@ -6,7 +6,7 @@ use crate::bench::guest::Machine;
 use crate::bench::qemu;
 use ::tests::fabric::{in_namespace, ip};
 use ::tests::wait::wait_for;
-use ::tests::{Pool, Running, guest::systems, output};
+use ::tests::{Pool, Running, debian::systems, output};
 use anyhow::{Context as _, Result};
 use serde_json::Value;
 use std::path::Path;

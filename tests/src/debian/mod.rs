@@ -1,4 +1,8 @@
-//! Bootstraps a Debian root file system in a directory.
+//! Builds root file systems, initramfs archives and whole systems from Debian's packages.
+
+pub mod cpio;
+pub mod kernel;
+pub mod systems;
 
 use std::path::Path;
 use std::process::Command;
