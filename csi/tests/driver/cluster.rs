@@ -6,9 +6,9 @@ use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
+use tests::debian::systems;
 use tests::fabric::{in_namespace, ip};
 use tests::guest::serial::{Guest, Login};
-use tests::guest::systems;
 use tests::{Pool, Running, output, programs, wait_until};
 
 pub const NODE: &str = "node1";
