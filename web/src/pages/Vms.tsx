@@ -56,7 +56,11 @@ const IDENTITY: readonly Column<Vm>[] = [
         <State tone={vmTone(vm)}>
           <span title={vm.problem.replaceAll("`", "") || undefined}>{vm.state}</span>
         </State>
-        {vm.container && <div className="small soft">{containerState(vm)}</div>}
+        {vm.container && (
+          <div className="small soft" style={{ paddingLeft: 22 }}>
+            {containerState(vm)}
+          </div>
+        )}
       </>
     ),
     width: "106px",

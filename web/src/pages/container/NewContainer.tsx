@@ -55,11 +55,11 @@ export default function NewContainer({
         <div className="sizes">
           <TextField label="vCPUs" inputMode="numeric" placeholder="1" {...field("vcpus")} />
           <TextField label="Memory limit" placeholder="512 MiB" {...field("memory")} />
-          <TextField label="Root disk" placeholder="automatic" {...field("disk")} />
+          <TextField label="Root disk" placeholder="10 GiB" {...field("disk")} />
         </div>
         <Select
           label="Network"
-          hint="The container gets its own address, so no ports need to be published."
+          hint="On a network, the container has its own address with all its ports."
           options={optionsOf(networks, "None")}
           value={vm.nics[0]?.network ?? ""}
           onChange={network => changeVm({ nics: defaultNics([network].filter(Boolean)) })}

@@ -52,7 +52,8 @@ export default function Output({ vm, isShell }: { vm: Vm; isShell: boolean }) {
       screen.onResize(() => shell?.resize(size()).catch(fail)),
     ];
     (shell?.follow() ?? followLogs(vm.name, sink)).then(code => finish({ code }), fail);
-    if (shell) screen.focus();
+    // Deferred, because the frame takes the focus after a navigation.
+    if (shell) queueMicrotask(() => screen.focus());
     return () => {
       stop.abort();
       for (const listener of listeners) listener.dispose();
