@@ -3,6 +3,7 @@
 use crate::{
     failure::{Exit, Failure},
     input,
+    output::warning,
     reference::{self, AnyError},
     sizes,
 };
@@ -120,7 +121,15 @@ pub fn variable(text: &str) -> Result<Option<(String, String)>, &'static str> {
 
 /// Reads a file with one variable in each line. As in Docker, quotes are part of the value.
 pub async fn env_file(path: &Path) -> Result<Vec<(String, String)>, Failure> {
-    variables(read(path, files::TEXT_BYTES_MAX).await?).map_err(|error| bad_file(path, error))
+    let content = read(path, files::TEXT_BYTES_MAX).await?;
+    let variables = variables(content).map_err(|error| bad_file(path, error))?;
+    for (name, value) in &variables {
+        if value.starts_with(['"', '\'']) || value.contains(" #") || value.trim() != value {
+            let file = path.display();
+            warning(&format!("warning: {file}: quotes, spaces and comments are part of the value of {name}"));
+        }
+    }
+    Ok(variables)
 }
 
 fn variables(content: Vec<u8>) -> Result<Vec<(String, String)>, AnyError> {
