@@ -1,4 +1,5 @@
 //! Tests of containers, on a real kernel under emulation.
 
 mod commands;
+mod daily;
 mod streams;

@@ -65,6 +65,7 @@ fn a_limited_role_reaches_only_its_own_objects_in_every_call() -> Result<()> {
     let (admin, ann) = (Client::connect(&pool.admin_config())?, Client::connect(&config)?);
     let mut watches = ["LiveService/Watch", "EventService/Watch"].map(|call| ann.open(call, "{}").unwrap());
     let (theirs, ours) = (populate(&pool, "secret")?, populate(&pool, "ours")?);
+    pool.run("secret create secret-key /etc/os-release --label team=secret")?;
     pool.run("group create both --rule together --vm secret-cold --vm ours-cold")?;
     admin.call(
         "VmService/Set",
@@ -86,7 +87,7 @@ fn a_limited_role_reaches_only_its_own_objects_in_every_call() -> Result<()> {
             }
         }
         let own = answer("ours", &ours);
-        if !own.contains(expected) || own.contains("secret") {
+        if !own.contains(expected) || own.replace(r#""secrets":"#, "").contains("secret") {
             failures.push(format!("{call} {request}: {own}"));
         }
         if own.contains("deadlineMs") || own.contains("\"outcome\"") {
