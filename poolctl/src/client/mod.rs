@@ -52,6 +52,10 @@ const RETRY_LIMIT: Duration = Duration::from_secs(8);
 /// over.
 pub const ATTEMPT_LIMIT: Duration = Duration::from_secs(5);
 
+/// Timeout for one attempt to create a VM from a template. For a pool's first container, the call copies about 100 MiB of
+/// guest files to other hosts. Keep-alive pings still detect a hung host.
+pub const PROVISION_LIMIT: Duration = Duration::from_secs(120);
+
 /// Pause between attempts, which avoids a retry storm when all hosts fail immediately.
 const RETRY_PAUSE: Duration = Duration::from_millis(150);
 

@@ -245,7 +245,7 @@ pub async fn provision(request: CreateVmFromTemplateRequest, session: &Session) 
     let (name, spec) = (request.name.clone(), request.spec.clone().unwrap_or_default());
     let macs: Vec<String> = spec.nics.iter().map(|nic| nic.mac.clone()).collect();
     let asked = request.template.clone();
-    let task = call!(session.client, TemplateServiceClient, create_vm, request).await;
+    let task = call!(session.client, TemplateServiceClient, create_vm, request, within crate::client::PROVISION_LIMIT).await;
     let task = task.map_err(|failure| fetch_first(failure, &asked))?;
     wait::task(&session.client, TaskId(task.id), &format!("vm {name}"), &format!("creating {name}")).await?;
     let vm = call!(session.client, VmServiceClient, show, VmRef { r#ref: name }).await?;

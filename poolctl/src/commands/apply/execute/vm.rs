@@ -154,7 +154,9 @@ pub async fn create(name: &str, wanted: &Settings, session: &Session) -> Result<
         network_config: wanted.text("seed.network_config").into(),
         ..Default::default()
     };
-    let task = call!(client, TemplateServiceClient, create_vm, request).await?;
+    let task =
+        call!(client, TemplateServiceClient, create_vm, request, within crate::client::PROVISION_LIMIT)
+            .await?;
     wait::task(client, TaskId(task.id), &object, &format!("creating {object}")).await
 }
 
