@@ -105,10 +105,12 @@ impl Testbed {
 
     /// Waits for a web server, and returns its start page.
     pub fn page(&self, address: Ipv4Addr) -> Result<String> {
-        let mut stream =
-            wait_until(PATIENCE, "the web server listens", || self.connect(address, 80).map(Some))?;
-        stream.write_all(b"GET / HTTP/1.0\r\n\r\n")?;
-        let response = io::read_to_string(stream)?;
+        // `nginx -t` listens for a moment, and resets its connections.
+        let response = wait_until(PATIENCE, "the web server responds", || {
+            let mut stream = self.connect(address, 80)?;
+            stream.write_all(b"GET / HTTP/1.0\r\n\r\n")?;
+            Ok(Some(io::read_to_string(stream)?))
+        })?;
         ensure!(response.starts_with("HTTP/1.1 200"), "{address} responded with {response:?}");
         Ok(response.split_once("\r\n\r\n").context("the response has no body")?.1.trim().to_owned())
     }

@@ -7,7 +7,6 @@ use anyhow::{Context as _, Result};
 use serde::{Deserialize, Serialize};
 use std::fs::{self, File};
 use std::io::{self, Read as _};
-use std::path::Path;
 use std::time::{Duration, Instant};
 use tests::containers::{INSTALLED, Image};
 use tests::debian::systems;
@@ -55,6 +54,10 @@ pub fn measure(testbed: &Testbed, options: &Options) -> Result<Figures> {
     })?;
     let [copy_seconds, write_seconds] = copy(testbed)?;
     testbed.poolctl("vm stop web")?;
+    if options.small_kernel {
+        // The daemon imports the new kernel during the next measurement.
+        fs::copy(systems::build("small-kernel")?.join("vmlinux"), format!("/{INSTALLED}/vmlinux"))?;
+    }
     let vm_mib = ordinary_vm(testbed)?;
     let small_kernel_mib = options.small_kernel.then(|| small_kernel(testbed)).transpose()?;
     Ok(Figures {
@@ -111,12 +114,8 @@ fn ordinary_vm(testbed: &Testbed) -> Result<f64> {
     Ok(mib)
 }
 
-/// Replaces the lab machine's guest kernel, and measures a new container.
+/// Measures a new container, after the lab machine's guest kernel has been replaced.
 fn small_kernel(testbed: &Testbed) -> Result<f64> {
-    fs::rename(
-        systems::build("small-kernel")?.join("vmlinux"),
-        Path::new("/").join(INSTALLED).join("vmlinux"),
-    )?;
     testbed.poolctl("container run small systemd:test --net lan --memory 512MiB")?;
     let mib = idle_mib(testbed, "small")?;
     anyhow::ensure!(
