@@ -125,10 +125,15 @@ pub fn is_change() -> bool {
     IS_CHANGE.load(Ordering::Relaxed)
 }
 
+/// Records that this `poolctl` invocation may change the pool or a guest.
+pub fn note_change() {
+    IS_CHANGE.store(true, Ordering::Relaxed);
+}
+
 /// Creates the metadata of a mutating request, with a new request id. Call it once per change, outside any retry loop.
 #[must_use]
 pub fn new_meta() -> Option<RequestMeta> {
-    IS_CHANGE.store(true, Ordering::Relaxed);
+    note_change();
     Some(RequestMeta { request_id: uuid::Uuid::new_v4().to_string() })
 }
 

@@ -2,7 +2,7 @@
 //! neither a migration nor the loss of the connected host loses a byte.
 
 use crate::{
-    client::{Client, call},
+    client::{Client, call, note_change},
     failure::{Exit, Failure},
     session::Session,
 };
@@ -120,6 +120,7 @@ impl<'a> Remote<'a> {
         request.session = uuid::Uuid::new_v4().to_string();
         // Start gets the name as typed, since it accepts no prefix.
         let vm = resolve(client, &request.vm).await?;
+        note_change();
         let remote = Self { session, request: v1::StartExecRequest { vm, ..request.clone() }, is_open: true };
         retry(async || call!(client, ExecServiceClient, start, request.clone(), within ATTEMPT_LIMIT).await)
             .await?;

@@ -46,6 +46,7 @@ impl Destination {
         if given.is_symlink() && !given.is_dir() {
             return Err(io::Error::other("it is a symbolic link; name its target"));
         }
+        folder.metadata().map_err(|error| at(folder, error))?;
         let mut staging = tempfile::Builder::new();
         let staging = staging.prefix(".part-").permissions(Permissions::from_mode(0o700)).tempdir_in(folder);
         let staging = staging.map_err(|error| at(folder, error.kind().into()))?;
