@@ -71,9 +71,15 @@ impl Client {
         self.runtime.block_on(async { timeout(PATIENCE, read).await })?
     }
 
-    /// Returns the first message of a call's response.
+    /// Returns the first message of a call's response. A finite stream is read to its end, because an abandoned export
+    /// fails its task.
     pub fn call(&self, call: &str, messages: &str) -> Result<Value> {
-        Ok(self.read(&mut self.open(call, messages)?, |_| true)?.remove(0))
+        let mut stream = self.open(call, messages)?;
+        let first = self.read(&mut stream, |_| true)?.remove(0);
+        if !call.ends_with("/Watch") && !call.ends_with("/Follow") {
+            self.runtime.block_on(async { timeout(PATIENCE, stream.trailers()).await })?.map_err(describe)?;
+        }
+        Ok(first)
     }
 
     /// Returns the first message or the error as text.
