@@ -5,6 +5,7 @@ use super::{Form, pack, safety};
 use crate::build::{self, Profile};
 use crate::machine;
 use ::tests::binaries::{build_probe, workspace_dir};
+use ::tests::containers::Image;
 use anyhow::{Context, Result};
 use std::path::Path;
 use std::process::Command;
@@ -30,7 +31,8 @@ pub fn at_length(programs: &Path) -> Result<()> {
     lintian.args(["--allow-root", "--fail-on", "error,warning", "--suppress-tags", TAGS_OF_TESTS]);
     build::run(lintian.args(&packages))?;
     let tarball = pack(Form::Tarball, Profile::Dev, programs)?;
-    build::run(script("in-debian")?.arg(build_probe()?).args(packages).args(tarball))
+    let image = Image::Busybox.docker_archive()?;
+    build::run(script("in-debian")?.arg(build_probe()?).args(packages).args(tarball).arg(image))
 }
 
 fn script(name: &str) -> Result<Command> {
