@@ -70,7 +70,7 @@ fn what_is_logged_usually_is_what_was_meant() {
 #[test]
 fn each_mistake_is_named() {
     type Spoil = fn(&mut HostConfig);
-    let cases: [(&str, Spoil); 13] = [
+    let cases: [(&str, Spoil); _] = [
         ("`swtpm`", |config| config.swtpm = Some("bin/swtpm".into())),
         ("choose one of kvm, tcg", |config| config.qemu_accelerator = Some("xen".to_owned())),
         ("guest_dir", |config| config.guest_dir = Some("guest".into())),
