@@ -34,7 +34,7 @@ use types::{AttachmentSecret, Epoch, HostId, SnapshotId, StoreId, VolumeId};
 
 mod newest;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 
 /// Minimum amount by which a pool recovery advances ids (log indices) and epochs. The log never grows this much while a
 /// host is offline, so a returning host can detect a recovery from the size of the gap.

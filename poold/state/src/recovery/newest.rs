@@ -189,6 +189,13 @@ impl RecoveryRun<'_> {
             let message = "joined after the backup, and is not a member; the replicas on its disks stay there and are not used";
             note(format!("host {}", host.name), message.to_owned());
         }
+        for vm in before.vms.values() {
+            if newer.vms.get(&vm.id).is_some_and(|later| later.spec.root() != vm.spec.root()) {
+                let message = "updated after the backup; it boots the backup's image and root disk with its present \
+                               volumes, so repeat the `poolctl container update`";
+                note(format!("container {}", vm.name), message.to_owned());
+            }
+        }
         for template in newer.templates.values() {
             let number = template.newest().number;
             if before.templates.get(&template.id).is_none_or(|old| old.newest().number < number) {

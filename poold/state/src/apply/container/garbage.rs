@@ -30,6 +30,17 @@ impl Change<'_> {
         self.state.templates.update(has_it, |template| template.expires_ms = expires_ms);
     }
 
+    /// Restarts the retention of all replaced root disks and pulled images.
+    pub(crate) fn restart_container_retention(&mut self) {
+        let until_ms = self.time_ms.saturating_add(CONTAINER_KEEP_MS);
+        let extend = |vm: &mut Vm| {
+            let of_undo = vm.container.undo.iter_mut().map(|undo| &mut undo.until_ms);
+            vm.container.old_roots.values_mut().chain(of_undo).for_each(|ms| *ms = until_ms);
+        };
+        self.state.vms.update(|vm| vm.spec.container.is_some(), extend);
+        self.state.templates.update(|it| it.expires_ms.is_some(), |it| it.expires_ms = Some(until_ms));
+    }
+
     pub(super) fn collect_container_garbage(&mut self) -> Applied {
         let before = self.state.clone();
         let mut has_changed = false;

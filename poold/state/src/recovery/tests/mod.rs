@@ -17,7 +17,7 @@ use std::collections::BTreeSet;
 use types::{ByteCount, Epoch, HostId, Incarnation, Sequence, SnapshotId, VolumeId};
 
 /// Returns the parameters for recovering a pool on the `survivors` hosts, with no newer pool state to consult.
-fn of(survivors: &[HostId]) -> Recovery<'_> {
+pub(crate) fn of(survivors: &[HostId]) -> Recovery<'_> {
     Recovery { survivors, now_ms: 1_000_000, seed: Seed([5; 32]), newest: None, newcomer: None, stores: &[] }
 }
 

@@ -4,6 +4,7 @@ use super::*;
 use crate::{
     command::{HostCommand, MetadataChange, MetadataCommand, PoolCommand},
     limits::CONTAINER_KEEP_MS,
+    recovery::{self, Recovery, recover},
     state::{DiskCloning, Labelled},
 };
 use types::VmSnapshotId;
@@ -51,6 +52,28 @@ fn the_recovery_from_a_host_failure_completes_an_update() {
     pool.powers_off(vm);
     pool.accept(VmCommand::DeleteVmWithDisks { vm }.into());
     assert_eq!(pool.plain_volumes(), ["logs"]);
+}
+
+#[test]
+fn the_recovery_from_an_old_backup_keeps_a_root_that_an_undo_has_put_to_use() {
+    let (mut pool, vm, update) = with_new_image();
+    let (root, undo) = (pool.disk(vm).id, ContainerCommand::Undo { vm });
+    pool.container_image("unused", &[]);
+    pool.complete(update);
+    pool.reboots(vm);
+    let backup = pool.state.clone();
+    pool.complete(undo.clone());
+    pool.reboots(vm);
+    pool.now_ms += 2 * CONTAINER_KEEP_MS;
+    let hosts = pool.hosts();
+    let recovery = Recovery { now_ms: pool.now_ms, newest: Some(&pool.state), ..recovery::tests::of(&hosts) };
+    let (state, losses) = recover(&backup, &recovery).unwrap();
+    pool.state = state;
+    pool.collect_after(CONTAINER_KEEP_MS - 1);
+    assert!(pool.state.volumes.contains(&root));
+    assert_eq!(pool.state.templates.len(), backup.templates.len());
+    assert!(format!("{:?}", losses.differences.operations).contains("updated after the backup"));
+    pool.accept(undo.into());
 }
 
 #[test]

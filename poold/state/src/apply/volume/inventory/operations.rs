@@ -258,9 +258,9 @@ impl RecoveryReconciler<'_> {
         Ok(())
     }
 
-    /// Restarts the retention period of automatic snapshots and lost-found data, because the recovered state doesn't
-    /// know which of them have been used since.
+    /// Restarts all retention periods, because the recovered state doesn't know which data has been used since.
     fn restart_retention(&mut self) {
+        self.change.restart_container_retention();
         let state = &mut *self.change.state;
         // Clear the lost-found records. The hosts then report that data as new, which restarts its retention period.
         state.unclaimed = Table::default();
