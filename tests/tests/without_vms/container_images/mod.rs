@@ -9,7 +9,7 @@ use std::path::PathBuf;
 use std::process::Command;
 use tests::{Pool, output, pool::Timing, wait::PATIENCE};
 
-/// A pool whose directory has the images of `image.sh`.
+/// A pool whose directory has the images of `archives.sh`.
 struct Lab(Pool);
 
 impl Lab {
@@ -19,7 +19,7 @@ impl Lab {
             return Ok(None);
         }
         let lab = Self(Pool::builder().hosts(hosts).timing(Timing::Default).start()?);
-        lab.shell(include_str!("image.sh"))?;
+        lab.shell(include_str!("archives.sh"))?;
         Ok(Some(lab))
     }
 
