@@ -210,7 +210,10 @@ async fn a_start_that_fails_names_the_cause() {
     }
     let liar = host.path("fake/qemu");
     std::fs::create_dir(host.path("fake")).unwrap();
-    std::fs::write(&liar, "#!/bin/bash\necho '{\"id\": 9}' >&100\nexec /bin/sleep 60\n").unwrap();
+    let script = r#"#!/bin/bash
+        [[ $* =~ id=qmp,fd=([0-9]+) ]] && echo '{"id": 9}' >&"${BASH_REMATCH[1]}"
+        exec /bin/sleep 60"#;
+    std::fs::write(&liar, script).unwrap();
     std::fs::set_permissions(&liar, std::fs::Permissions::from_mode(0o755)).unwrap();
     for (epoch, program, cause) in
         [(7, liar.to_str().unwrap(), "invalid message"), (8, "/usr/bin/absent", "can't run")]
