@@ -28,6 +28,9 @@ const PASSWORD: &str = "correct horse battery";
 /// share the CPUs with Chromium.
 const GUEST: &str = "wss=1M rate=16M light=1 disk=1";
 
+/// Command line of the guests in the README's screenshot, which shows the CPU load of this machine.
+const IDLE_GUEST: &str = "wss=1M rate=1M light=1 disk=1";
+
 /// Size of the template's empty disk image; the test guest has its own kernel.
 const IMAGE_BYTES: u64 = 16 << 20;
 
@@ -117,10 +120,13 @@ fn real_pool(programs: &Path) -> Result<()> {
     visit(&pool, &binaries.poolctl)
 }
 
-/// Regenerates the manual's screenshots, using an in-memory pool.
+/// Regenerates the manual's screenshots from an in-memory pool, and the README's from a real one.
 #[expect(clippy::print_stdout, reason = "a program that talks to a person")]
 pub fn pictures() -> Result<()> {
     prepare()?;
+    machine::prepare_run()?;
+    let programs = build::programs(Profile::Dev)?;
+    let _guard = Guard::start()?;
     let folder = workspace_dir().join("docs/web-console");
     // Start from an empty directory, so that obsolete screenshots are removed.
     if folder.exists() {
@@ -128,6 +134,7 @@ pub fn pictures() -> Result<()> {
     }
     fs::create_dir_all(&folder).with_context(|| format!("create {}", folder.display()))?;
     build::run(journeys(&["pictures.spec.ts"]).env("PICTURES", &folder))?;
+    picture_of_real_pool(&programs, &folder)?;
     let pictures = sources::files(&folder)?;
     let sizes = pictures.iter().map(|path| Ok(fs::metadata(path)?.len())).collect::<Result<Vec<_>>>()?;
     let bytes: u64 = sizes.iter().sum();
@@ -138,6 +145,24 @@ pub fn pictures() -> Result<()> {
         "the screenshots total {bytes} bytes, the limit is {PICTURES_BYTES_MAX}: remove one"
     );
     Ok(())
+}
+
+/// Writes the README's screenshot into `folder`: three real hosts with running guests, after a live migration.
+fn picture_of_real_pool(programs: &Path, folder: &Path) -> Result<()> {
+    let pool = Pool::builder().vm_memory_bytes(1 << 30).binaries(Binaries::in_dir(programs)?).start()?;
+    for (name, memory, host) in [
+        ("web1", "128MiB", "h1"),
+        ("web2", "128MiB", "h1"),
+        ("db", "256MiB", "h1"),
+        ("mail", "128MiB", "h2"),
+        ("git", "256MiB", "h3"),
+        ("dns", "64MiB", "h3"),
+    ] {
+        pool.start_probe(name, memory, IDLE_GUEST, Some(host))?;
+    }
+    pool.poolctl(&["vm", "migrate", "web2", "--to", "h2"])?.ok()?;
+    let (_console, address) = open(&pool)?;
+    build::run(journeys(&["pictures.spec.ts"]).env("PICTURES", folder).env("POOL_ADDRESS", address))
 }
 
 /// Measures the performance of a pool's web console in Chromium and writes the results to the file `figures`.
