@@ -21,6 +21,7 @@ use types::{CpuProfile, VmId};
 
 const LEVEL_4: &str = include_str!("../form/promised/level-4.written");
 const LEVEL_5: &str = include_str!("../form/promised/level-5.written");
+const LEVEL_6: &str = include_str!("../form/promised/level-6.written");
 
 /// Parses each fixture line that starts with `kind` into a name, bytes, and the expected hash or reason code.
 fn written(
@@ -56,9 +57,10 @@ fn entries_of_level_4_are_read_and_written_as_hosts_of_that_level_do() {
 }
 
 #[test]
-fn entries_of_level_5_are_read_and_written_as_hosts_of_that_level_do() {
+fn entries_of_levels_5_and_6_are_read_and_written_as_hosts_of_those_levels_do() {
     assert!(written(LEVEL_5, "entry").count() > written(LEVEL_4, "entry").count());
-    for (name, bytes, hash) in written(LEVEL_5, "entry") {
+    assert!(written(LEVEL_6, "entry").count() > written(LEVEL_5, "entry").count());
+    for (name, bytes, hash) in written(LEVEL_5, "entry").chain(written(LEVEL_6, "entry")) {
         let entry = Entry::decode(&bytes).unwrap_or_else(|error| panic!("{name}: {error}"));
         assert_eq!(hex(&entry.encode().unwrap()), hex(&bytes), "{name}");
         assert_eq!(hex(&entry.command_hash()), hash, "{name}: it is part of the state");
@@ -67,7 +69,9 @@ fn entries_of_level_5_are_read_and_written_as_hosts_of_that_level_do() {
 
 #[test]
 fn refusals_are_sent_as_released_hosts_read_them() {
-    for (name, bytes, reason) in written(LEVEL_4, "refusal").chain(written(LEVEL_5, "refusal")) {
+    for (name, bytes, reason) in
+        [LEVEL_4, LEVEL_5, LEVEL_6].into_iter().flat_map(|file| written(file, "refusal"))
+    {
         let refusal: Rejection =
             postcard::from_bytes(&bytes).unwrap_or_else(|error| panic!("{name}: {error}"));
         assert_eq!(postcard::to_stdvec(&refusal).unwrap(), bytes, "{name}");
@@ -85,7 +89,7 @@ fn come_first<T: Serialize + std::fmt::Debug>(words: &[T]) {
 /// Pins the serialized positions of the enum values nested in rejections, because the recorded fixture has only one
 /// value of each.
 #[test]
-fn words_of_refusals_stay_where_hosts_of_level_4_look_for_them() {
+fn words_of_refusals_stay_where_released_hosts_look_for_them() {
     come_first(&[
         Field::Vcpus,
         Field::Memory,
@@ -108,6 +112,19 @@ fn words_of_refusals_stay_where_hosts_of_level_4_look_for_them() {
         Field::GroupHosts,
         Field::CpuOvercommit,
         Field::ScrubInterval,
+        Field::UnclaimedKeep,
+        Field::Login,
+        Field::TemplateSource,
+        Field::SshKeys,
+        Field::SeedText,
+        Field::StopTimeout,
+        Field::PasswordHash,
+        Field::TotpSecret,
+        Field::GroupDelay,
+        Field::MemoryMax,
+        Field::SilenceDuration,
+        Field::BalanceInterval,
+        Field::BalanceThreshold,
     ]);
     come_first(&[
         ObjectKind::Host,
@@ -123,6 +140,15 @@ fn words_of_refusals_stay_where_hosts_of_level_4_look_for_them() {
         ObjectKind::Pool,
         ObjectKind::Network,
         ObjectKind::Cluster,
+        ObjectKind::Disk,
+        ObjectKind::Template,
+        ObjectKind::SshKey,
+        ObjectKind::BackupTarget,
+        ObjectKind::BackupPlan,
+        ObjectKind::Repository,
+        ObjectKind::Channel,
+        ObjectKind::Silence,
+        ObjectKind::Registry,
     ]);
     come_first(&[HostState::Joining, HostState::Up, HostState::Lost, HostState::Removed]);
     come_first(&[
@@ -172,18 +198,23 @@ fn all_commands() -> impl Iterator<Item = Command> {
         .chain(samples::<TemplateCommand>())
         .chain(samples::<AlertCommand>())
         .chain(samples::<crate::command::ContainerCommand>())
+        .chain(samples::<crate::command::BackupCommand>())
+        .chain(samples::<crate::command::MetadataCommand>())
+        .chain(samples::<crate::command::NotificationCommand>())
 }
 
 #[test]
-fn a_command_that_level_5_lacks_needs_a_later_level() {
-    let known: BTreeSet<&str> = written(LEVEL_5, "entry").map(|(name, ..)| name).collect();
-    for command in all_commands() {
-        let (name, level) = (name(&command), command.feature().level());
-        assert_eq!(
-            level <= 5,
-            known.contains(name.as_str()),
-            "{name}: name its feature in `Command::feature`"
-        );
+fn a_command_that_a_released_level_lacks_needs_a_later_level() {
+    for (released, file) in [(5, LEVEL_5), (6, LEVEL_6)] {
+        let known: BTreeSet<&str> = written(file, "entry").map(|(name, ..)| name).collect();
+        for command in all_commands() {
+            let (name, level) = (name(&command), command.feature().level());
+            assert_eq!(
+                level <= released,
+                known.contains(name.as_str()),
+                "{name}: name its feature in `Command::feature`"
+            );
+        }
     }
 }
 

@@ -19,7 +19,7 @@ use types::HostId;
 const WRITER: &str = "0.1.0";
 
 /// The newest feature level of a tagged release. Higher levels may still change.
-const RELEASED: u32 = 5;
+const RELEASED: u32 = 6;
 
 /// Reads a file from `promised/`. If it is missing, writes `now` to the temporary directory for a developer to add, and
 /// panics.

@@ -54,3 +54,9 @@ fn a_log_of_level_5_gives_the_state_that_it_gave_there_byte_for_byte() {
     let (pools, entries) = replay(include_bytes!("../../form/promised/level-5.log"));
     assert!(pools > 50 && entries > 2_000, "{entries} entries of {pools} pools");
 }
+
+#[test]
+fn a_log_of_level_6_gives_the_state_that_it_gave_there_byte_for_byte() {
+    let (pools, entries) = replay(include_bytes!("../../form/promised/level-6.log"));
+    assert!(pools > 50 && entries > 2_000, "{entries} entries of {pools} pools");
+}
