@@ -22,21 +22,21 @@ use crate::{
     state::GroupRule,
 };
 
-/// The newest feature level that this version supports. It can still gain features until the next tagged release.
-pub const NEWEST: u32 = 6;
+/// The newest feature level that this version supports. It can still gain features until this version is released.
+pub const NEWEST: u32 = 7;
 
 /// The oldest feature level that this version supports.
 pub const OLDEST: u32 = 4;
 
-/// Maximum number of feature levels by which a daemon may be ahead of its pool. Releases are installed in sequence, and
-/// each adds at most two levels.
+/// Maximum number of feature levels by which a joining host of a later version may be ahead of the pool. Versions 0.1
+/// to 0.3 enforce this number, so it can't change.
 pub const SKEW_MAX: u32 = 2;
 
 /// Returns the upgrade instructions for a pool whose feature level is too old for this version.
 #[must_use]
 pub fn upgrade_instructions(oldest: u32) -> String {
     format!(
-        "install the version before this one again, remove `feature_level_max` from poold.toml on every host, restart them, \
+        "install version 0.1, remove `feature_level_max` from poold.toml on every host, restart them, \
          and upgrade when `poolctl upgrade status` shows level {oldest}"
     )
 }
@@ -368,4 +368,4 @@ impl PoolState {
     }
 }
 
-const _: () = assert!(OLDEST <= NEWEST && NEWEST - OLDEST <= SKEW_MAX);
+const _: () = assert!(OLDEST <= NEWEST);

@@ -182,7 +182,8 @@ fn problems(state: &PoolState, request: &v1::JoinRequest, join: &JoinHost) -> v1
     }
     // Check only for a feature level that is too high; `join_problems` already reports one that is too low.
     let level = state.settings.feature_level;
-    if request.feature_level > level + features::SKEW_MAX {
+    if request.feature_level > features::NEWEST.max(level + features::SKEW_MAX) {
+        // `poold join` of later versions reads the pool's level from this text.
         problems.push(format!(
             "its poold has feature level {}, the pool {level}: upgrade the pool's hosts first, one version at a time",
             request.feature_level

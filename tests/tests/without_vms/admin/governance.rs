@@ -32,10 +32,10 @@ fn a_pool_is_upgraded_host_by_host_and_then_gets_another_authority() -> Result<(
         wait_for(SOON, "the host has told its level", || {
             let hosts = pool.json(&["upgrade", "status"])?["hosts"].clone();
             let told = hosts.as_array().and_then(|all| all.iter().find(|it| it["host"] == host.name()));
-            Ok(told.is_some_and(|told| told["feature_level"] == 6))
+            Ok(told.is_some_and(|told| told["feature_level"] == 7))
         })?;
     }
-    wait_for(SOON, "the level is raised", || Ok(level(&pool)? == 6))?;
+    wait_for(SOON, "the level is raised", || Ok(level(&pool)? == 7))?;
     let token = ["user", "token", "create", "admin", "--role", "viewer", "-o", "json"];
     let made = pool.poolctl(&token)?.ok()?.json()?;
     settings(&pool)?;
@@ -47,8 +47,7 @@ fn a_pool_is_upgraded_host_by_host_and_then_gets_another_authority() -> Result<(
     let path = last.data_dir().join("poold.toml");
     let config = fs::read_to_string(&path)?;
     let data = last.data_dir().to_string_lossy().into_owned();
-    for (held, code, told) in [(4, 4, "feature level 6"), (3, 2, "install the version before this one again")]
-    {
+    for (held, code, told) in [(4, 4, "feature level 7"), (3, 2, "install version 0.1")] {
         last.configure("feature_level_max", held)?;
         let refused = pool.poold_at(2, &["serve", "--data", &data])?.expect_code(code)?;
         assert!(refused.stderr.contains(told), "{}", refused.stderr);

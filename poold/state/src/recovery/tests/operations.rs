@@ -313,8 +313,8 @@ fn hosts_that_return_later_correct_the_snapshots_from_level_6_on() {
         let (volume, backup, new, contents) = exchanged_snapshots(&mut pool);
         restore(&mut pool, &backup, None, &[]);
         resume(&mut pool);
-        assert_eq!(report(&mut pool, volume, &contents), level == NEWEST);
-        if level == NEWEST {
+        assert_eq!(report(&mut pool, volume, &contents), level >= 6);
+        if level >= 6 {
             assert_eq!(names(&pool, volume), [format!("found{}", new.0)]);
             work_is_done(&mut pool, volume);
             assert!(!report(&mut pool, volume, &contents), "both agree");
@@ -440,7 +440,7 @@ fn add_disk(pool: &mut Pool) -> StoreId {
 
 #[test]
 fn a_disk_removal_keeps_the_new_replica_until_the_stores_have_reported() {
-    for level in [5, NEWEST] {
+    for level in 5..=NEWEST {
         let mut pool = Pool::at_level(1, level);
         let volume = pool.volume("data");
         let disk = add_disk(&mut pool);
@@ -450,7 +450,7 @@ fn a_disk_removal_keeps_the_new_replica_until_the_stores_have_reported() {
         let backup = pool.state.clone();
         assert_named(&restore(&mut pool, &backup, None, &[]), "disk h1", "was being removed");
         pool.plan();
-        if level == NEWEST {
+        if level >= 6 {
             assert_eq!(pool.reject(PoolCommand::CancelTask { task }.into()), "VOLUME_UNAVAILABLE");
         }
         assert!(pool.state.volume(volume).unwrap().replicas.contains(&disk), "it may be the only one by now");
