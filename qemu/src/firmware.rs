@@ -103,3 +103,26 @@ impl FirmwareImage {
         self.0.get(&file.name()).ok_or(FirmwareError::Missing(file))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_released_image_is_read_and_written_unchanged() {
+        let bytes = include_bytes!("../recorded/firmware-image-1");
+        let image = FirmwareImage::decode(bytes).unwrap();
+        assert_eq!(image.encode(), bytes);
+        for (file, content) in [
+            (FirmwareFile::Bios, "bios-256k.bin\n"),
+            (FirmwareFile::VgaBios, "vgabios-stdvga.bin\n"),
+            (FirmwareFile::NicRom(NicModel::E1000e), "efi-e1000e.rom\n"),
+            (FirmwareFile::UefiCode, "code\n"),
+            (FirmwareFile::UefiVariables, "vars\n"),
+            (FirmwareFile::SecureBootCode, "code\n"),
+            (FirmwareFile::SecureBootVariables, "vars\n"),
+        ] {
+            assert_eq!(image.get(file).unwrap(), content);
+        }
+    }
+}

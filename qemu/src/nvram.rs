@@ -91,6 +91,15 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_released_record_is_read_and_written_unchanged() {
+        let record = include_bytes!("../recorded/firmware-volume-1");
+        let variables = "variables ".repeat(8).into();
+        let nvram = Nvram { sequence: 3, secure_boot: true, variables, tpm: "tpm".into() };
+        assert_eq!((nvram.offset(), &nvram.encode()[..]), (2 << 20, &record[..]));
+        assert_eq!(Nvram::decode(record), Some(nvram));
+    }
+
+    #[test]
     fn a_torn_write_leaves_the_previous_record() {
         let (mut volume, mut previous) = (vec![0; 2 * SLOT_BYTES], Nvram::default());
         for sequence in 1..=4_u64 {

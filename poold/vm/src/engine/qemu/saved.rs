@@ -89,3 +89,20 @@ impl QemuEngine {
         self.io.undrain();
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::super::devices::Layout;
+    use super::*;
+
+    fn assert_unchanged<T: Serialize + serde::de::DeserializeOwned>(sample: &[u8]) {
+        let value: T = rmp_serde::from_slice(sample).unwrap();
+        assert_eq!(rmp_serde::to_vec_named(&value).unwrap(), sample);
+    }
+
+    #[test]
+    fn released_state_is_read_and_written_unchanged() {
+        assert_unchanged::<Layout>(include_bytes!("../../../../../qemu/recorded/layout-1"));
+        assert_unchanged::<HostState>(include_bytes!("../../../../../qemu/recorded/host-state-1"));
+    }
+}
