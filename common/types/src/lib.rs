@@ -2,7 +2,9 @@
 //!
 //! - [`backup`]: locations and secrets of backup targets.
 //! - [`cpu`]: CPUID feature words, and the CPU profiles that guests see.
+//! - [`defaults`]: defaults of settings.
 //! - [`disk_faults`]: fault injection for a host's disks.
+//! - [`feature`]: the feature level that each capability needs.
 //! - [`files`]: bounded reads of whole files.
 //! - [`ids`]: newtypes for identifiers and positions, so that an epoch is never passed for a sequence.
 //! - [`units`]: byte counts, parsed and printed as operators write them.
@@ -15,11 +17,14 @@
 //! - [`pc`]: hardware choices of a q35 VM.
 //! - [`process`]: phases and states of the processes of VMs and volumes, and how they are stopped.
 //! - [`sabotage`]: safety rules that a build for chaos campaigns can leave out.
+//! - [`settings`]: key, range, feature level and effect of each setting.
 
 pub mod backup;
 pub mod container;
 pub mod cpu;
+pub mod defaults;
 pub mod disk_faults;
+pub mod feature;
 pub mod files;
 pub mod ids;
 pub mod labels;
@@ -32,10 +37,12 @@ pub mod page;
 pub mod pc;
 pub mod process;
 pub mod sabotage;
+pub mod settings;
 pub mod units;
 
 pub use cpu::{CpuFeatures, CpuLevel, CpuProfile, HostCpu, LaterFeatures, Mitigations};
 pub use disk_faults::{DiskFaults, DiskOperation};
+pub use feature::Feature;
 pub use ids::*;
 pub use listen::ListenAddress;
 pub use machine_version::MachineVersion;

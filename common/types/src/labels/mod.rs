@@ -5,6 +5,6 @@ mod syntax;
 
 pub use selector::{Selector, format_pairs, parse_pairs};
 pub use syntax::{
-    DESCRIPTION_BYTES_MAX, LABELS_MAX, LabelError, Labels, check_description, check_key, check_label,
-    check_labels,
+    DESCRIPTION_BYTES_MAX, LABELS_MAX, LabelError, Labels, WORD_BYTES_MAX, check_description, check_key,
+    check_label, check_labels,
 };

@@ -9,7 +9,8 @@ pub type Labels = BTreeMap<String, String>;
 pub const LABELS_MAX: usize = 32;
 /// Maximum length of a description. Every list response carries the descriptions.
 pub const DESCRIPTION_BYTES_MAX: usize = 1024;
-const WORD_BYTES_MAX: usize = 63;
+/// Maximum length of a label's value, and of each part of its key.
+pub const WORD_BYTES_MAX: usize = 63;
 
 /// An invalid label, description or selector. The messages include the remedy.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

@@ -29,7 +29,11 @@ use crate::{
     },
 };
 use std::collections::{BTreeMap, BTreeSet};
-use types::{HostId, process::MEMORY_DIFFERS};
+use types::{
+    HostId,
+    limits::api::{FILLING_PERCENT, FULL_PERCENT},
+    process::MEMORY_DIFFERS,
+};
 
 /// The urgency of an alert.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -271,10 +275,6 @@ impl AlertKind {
         &RULES[self as usize]
     }
 }
-
-/// Disk usage, in percent, at which the `disk-filling` and `disk-full` alerts apply.
-const FILLING_PERCENT: u64 = 75;
-const FULL_PERCENT: u64 = 90;
 
 /// The `snapshots-full` alert is raised when a volume can take only this many more snapshots: about two weeks of
 /// nightly ones.

@@ -33,7 +33,7 @@ pub use metadata::MetadataRejection;
 pub use network::NetworkRejection;
 pub use pc::PcRejection;
 pub use placement::PlacementRejection;
-pub(crate) use range::{check_length, check_range};
+pub(crate) use range::{check_length, check_range, check_setting};
 pub use replicas::CopyRejection;
 pub use templates::TemplateRejection;
 pub use vm::VmRejection;

@@ -3,7 +3,7 @@
 use super::RejectionClass;
 use serde::{Deserialize, Serialize};
 use std::net::Ipv4Addr;
-use types::{Ipv4Range, Ipv4Subnet};
+use types::{Ipv4Range, Ipv4Subnet, settings::NetworkSetting};
 
 /// The reason why a network or NIC configuration was rejected.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
@@ -12,7 +12,7 @@ pub enum NetworkRejection {
     #[error("`{name}` is not a valid name of a network interface")]
     BadInterface { name: String },
     /// The VLAN ID is out of range.
-    #[error("VLAN ID {vlan} is out of range (1 to 4094)")]
+    #[error("VLAN ID {vlan} is out of range ({})", NetworkSetting::Vlan.range())]
     BadVlan { vlan: u16 },
     /// A NAT network assigns addresses, so it needs a subnet.
     #[error("a network behind NAT needs a subnet")]
@@ -186,7 +186,7 @@ impl NetworkRejection {
             Self::BadInterface { .. } => {
                 "use a name that `ip link` shows: 1 to 15 characters of a-z A-Z 0-9 . _ -".into()
             }
-            Self::BadVlan { .. } => "choose a VLAN ID from 1 to 4094".into(),
+            Self::BadVlan { .. } => format!("choose a VLAN ID from {}", NetworkSetting::Vlan.range()),
             Self::NatWithoutSubnet => "add a subnet, for example `--nat 10.7.0.0/24`".into(),
             Self::GatewayOutside { .. } => "choose a gateway in the subnet".into(),
             Self::TooManyDns { max, .. } => format!("give at most {max}"),

@@ -11,13 +11,8 @@ use std::collections::BTreeSet;
 use types::{
     ByteCount, ImageId, VolumeId,
     container::{ContainerImage, HealthCheck, Process, RestartPolicy},
+    defaults::RESERVATION_DEFAULT,
 };
-
-/// The memory that placement counts for a container by default.
-pub const RESERVATION_DEFAULT: ByteCount = ByteCount(128 << 20);
-
-/// Default size of a container's root disk and of its new volumes. Only written blocks take space.
-pub const CONTAINER_DISK_DEFAULT: ByteCount = ByteCount(10 << 30);
 
 /// Folders that the guest agent mounts itself.
 const RESERVED_PATHS: [&str; 4] = ["/dev", "/proc", "/sys", "/run/secrets"];

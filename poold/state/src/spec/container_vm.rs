@@ -9,6 +9,7 @@ use crate::{
 use types::{
     ByteCount, VolumeId,
     container::ContainerImage,
+    defaults::{CONTAINER_MEMORY_DEFAULT, CONTAINER_VCPUS_DEFAULT},
     pc::{DiskModel, Firmware, GuestOs, NicModel},
 };
 
@@ -17,8 +18,8 @@ impl VmSpec {
     #[must_use]
     pub fn of_container(image: ContainerImage) -> Self {
         Self {
-            vcpus: 1,
-            memory: ByteCount(512 << 20),
+            vcpus: CONTAINER_VCPUS_DEFAULT,
+            memory: CONTAINER_MEMORY_DEFAULT,
             pci: Some(PciBus::default()),
             container: Some(Box::new(ContainerSpec { image, ..ContainerSpec::default() })),
             ..Self::default()

@@ -124,46 +124,6 @@ impl PcSpec {
         self.firmware == Firmware::Uefi || self.tpm
     }
 
-    /// Returns the names of the settings that differ in `to`, except the models of single devices.
-    pub(super) fn changes(&self, to: &Self) -> impl Iterator<Item = &'static str> + use<> {
-        let Self {
-            os,
-            machine_type,
-            firmware,
-            secure_boot,
-            tpm,
-            firmware_image,
-            firmware_volume: _,
-            uuid,
-            cdroms,
-            boot,
-            display,
-            disk_model,
-            nic_model,
-            disk_models: _,
-            nic_models: _,
-            timezone,
-            efi_loader,
-        } = self;
-        let all = [
-            (*os != to.os, "os"),
-            (*machine_type != to.machine_type, "machine_type"),
-            (*firmware != to.firmware, "firmware"),
-            (*secure_boot != to.secure_boot, "secure_boot"),
-            (*tpm != to.tpm, "tpm"),
-            (*firmware_image != to.firmware_image, "firmware_image"),
-            (*uuid != to.uuid, "uuid"),
-            (*cdroms != to.cdroms, "cdroms"),
-            (*boot != to.boot, "boot"),
-            (*display != to.display, "display"),
-            (*disk_model != to.disk_model, "disk_model"),
-            (*nic_model != to.nic_model, "nic_model"),
-            (*timezone != to.timezone, "timezone"),
-            (*efi_loader != to.efi_loader, "efi_loader"),
-        ];
-        all.into_iter().filter_map(|(differs, name)| differs.then_some(name))
-    }
-
     /// Validates the settings that refer to no other object.
     ///
     /// # Errors

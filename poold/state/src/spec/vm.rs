@@ -1,33 +1,27 @@
 //! The single definition of a VM's settings, used for creation, changes, clones, the pool state and the API.
 //!
 //! Add a new setting as the last field of [`VmSpec`], with a default value at which it is omitted, so that the states
-//! and entries of a pool at an older level don't contain it. [`check`](VmSpec::check), [`level`](VmSpec::level) and
-//! [`changes`](VmSpec::changes) destructure every field and don't compile until they handle the new one.
+//! and entries of a pool at an older level don't contain it. [`check`](VmSpec::check) and the list in
+//! `changes.rs` destructure every field and don't compile until they handle the new one.
 
 use super::{ContainerSpec, GuestImages, GuestSeed, PcSpec, PciBus};
 use crate::{
     form::is_default,
-    limits::{
-        CMDLINE_BYTES_MAX, STOP_TIMEOUT_S_DEFAULT, STOP_TIMEOUT_S_MAX, VCPUS_MAX, VM_MEMORY_BYTES_MAX,
-        VM_MEMORY_BYTES_MIN, VM_NICS_MAX,
-    },
+    limits::{CMDLINE_BYTES_MAX, STOP_TIMEOUT_S_DEFAULT, VM_MEMORY_BYTES_MAX, VM_NICS_MAX},
     rejection::{
         Field, MemoryRejection, NetworkRejection, PcRejection, Rejection, check_length, check_range,
+        check_setting,
     },
 };
 use serde::{Deserialize, Serialize};
 use std::net::Ipv4Addr;
 use types::{
     ByteCount, ClusterId, CpuLevel, CpuProfile, ImageId, MacAddress, MemoryPages, NetworkId, VolumeId,
-    limits::{BLOCK_BYTES, is_valid_name},
+    defaults::HA_PRIORITY_DEFAULT,
+    limits::{BLOCK_BYTES, api::MEMORY_GROWTH_MAX, is_valid_name},
     pc::{BootDevice, DiskModel, NicModel},
+    settings::{Range, VmSetting},
 };
-
-/// Upper limit of a VM's maximum memory, as a multiple of its boot memory.
-const MEMORY_GROWTH_MAX: u64 = 4;
-
-/// Default HA recovery priority of a VM.
-const PRIORITY_DEFAULT: u8 = 100;
 
 /// A VM's configuration: its virtual hardware and the pool's policies for it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -135,106 +129,6 @@ pub enum HaPolicy {
     None,
 }
 
-/// Identifies a VM setting in a list of changes.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Setting {
-    /// The number of vCPUs, [`VmSpec::vcpus`].
-    Vcpus,
-    /// The memory size, [`VmSpec::memory`].
-    Memory,
-    /// The VM's disks, [`VmSpec::disks`].
-    Disks,
-    /// The kernel to boot, [`VmSpec::kernel`].
-    Kernel,
-    /// The initial RAM disk, [`VmSpec::initrd`].
-    Initrd,
-    /// The kernel command line, [`VmSpec::cmdline`].
-    Cmdline,
-    /// The VM's high availability policy, [`VmSpec::ha`].
-    Ha,
-    /// The VM's HA restart priority, [`VmSpec::priority`].
-    HaPriority,
-    /// The VM's NICs, [`VmSpec::nics`].
-    Nics,
-    /// The VM's CPU profile, which determines the CPU features that its guest sees: [`VmSpec::cpu_profile`].
-    CpuProfile,
-    /// The VM's CPU level, [`VmSpec::cpu_level`].
-    CpuLevel,
-    /// The cluster in which the VM runs, [`VmSpec::cluster`].
-    Cluster,
-    /// Whether huge pages back the VM's memory, [`VmSpec::pages`].
-    HugePages,
-    /// The guest's host name, [`VmSpec::hostname`].
-    Hostname,
-    /// The cloud-init settings, [`VmSpec::seed`].
-    Seed,
-    /// The guest's shutdown timeout, [`VmSpec::stop_timeout_s`].
-    StopTimeout,
-    /// The setting that controls whether the guest's file systems are frozen for snapshots, [`VmSpec::no_freeze`].
-    Freeze,
-    /// Whether the VM has a PCI bus, [`VmSpec::pci`].
-    Bus,
-    /// The VM's maximum memory for hot-plug, [`VmSpec::memory_max`].
-    MemoryMax,
-    /// Whether the VM runs on the q35 machine, [`VmSpec::pc`].
-    Machine,
-    /// A field of [`PcSpec`], by name.
-    Pc(&'static str),
-    /// A container's image and settings, [`VmSpec::container`].
-    Container,
-    /// A container's kernel and agent, [`ContainerSpec::guest`].
-    GuestKernel,
-}
-
-/// The time at which a change to a VM setting takes effect.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum TakesEffect {
-    /// The new value of the VM setting applies immediately, whatever the VM's state.
-    Now,
-    /// The change applies at the guest's next boot.
-    NextBoot,
-    /// The change applies immediately but is allowed only while the VM is stopped.
-    WhileStopped,
-}
-
-impl Setting {
-    /// Returns the setting's JSON key.
-    #[must_use]
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Vcpus => "vcpus",
-            Self::Memory => "memory_bytes",
-            Self::Disks => "disks",
-            Self::Kernel => "kernel",
-            Self::Initrd => "initrd",
-            Self::Cmdline => "cmdline",
-            Self::Ha => "ha",
-            Self::HaPriority => "ha_priority",
-            Self::Nics => "nics",
-            Self::CpuProfile => "cpu_profile",
-            Self::CpuLevel => "cpu_level",
-            Self::Cluster => "cluster",
-            Self::HugePages => "huge_pages",
-            Self::Hostname => "hostname",
-            Self::Seed => "seed",
-            Self::StopTimeout => "stop_timeout_s",
-            Self::Freeze => "freeze",
-            Self::Bus => "bus",
-            Self::MemoryMax => "memory_max_bytes",
-            Self::Machine => "machine",
-            Self::Pc(name) => name,
-            Self::Container => "container",
-            Self::GuestKernel => "guest_kernel",
-        }
-    }
-
-    /// Returns the setting's human-readable name.
-    #[must_use]
-    pub fn word(self) -> String {
-        self.as_str().trim_end_matches("_bytes").trim_end_matches("_s").replace('_', " ")
-    }
-}
-
 impl HaPolicy {
     /// Returns the policy's name as operators see and enter it.
     #[must_use]
@@ -276,7 +170,7 @@ impl Default for VmSpec {
             initrd: None,
             cmdline: String::new(),
             ha: HaPolicy::Restart,
-            priority: PRIORITY_DEFAULT,
+            priority: HA_PRIORITY_DEFAULT,
             nics: Vec::new(),
             cpu_profile: None,
             cpu_level: None,
@@ -296,8 +190,8 @@ impl Default for VmSpec {
 
 /// Checks that a shutdown timeout is within its allowed range.
 pub(crate) fn check_stop_timeout(seconds: u32) -> Result<(), Rejection> {
-    let ms = |seconds: u32| u64::from(seconds) * 1000;
-    check_range(Field::StopTimeout, ms(seconds), ms(1), ms(STOP_TIMEOUT_S_MAX))
+    let Range { min, max } = VmSetting::StopTimeout.range();
+    check_range(Field::StopTimeout, u64::from(seconds) * 1000, min * 1000, max * 1000)
 }
 
 /// Returns the feature level that a CPU profile needs, or `None` if every supported level has the profile.
@@ -415,8 +309,8 @@ impl VmSpec {
             pc,
             container: _,
         } = self;
-        check_range(Field::Vcpus, u64::from(*vcpus), 1, VCPUS_MAX.into())?;
-        check_range(Field::Memory, memory.0, VM_MEMORY_BYTES_MIN, VM_MEMORY_BYTES_MAX)?;
+        check_setting(Field::Vcpus, u64::from(*vcpus), VmSetting::Vcpus.range())?;
+        check_setting(Field::Memory, memory.0, VmSetting::Memory.range())?;
         if !memory.0.is_multiple_of(BLOCK_BYTES as u64) {
             return Err(Rejection::NotAligned { field: Field::Memory, value: memory.0 });
         }
@@ -452,122 +346,5 @@ impl VmSpec {
         }
         self.check_container()?;
         seed.as_ref().map_or(Ok(()), |seed| seed.check())
-    }
-
-    /// Returns the feature level that these settings need, or `None` if every supported level has them.
-    #[must_use]
-    pub fn level(&self) -> Option<u32> {
-        // A setting that was introduced at a higher feature level requires that level only if it has a non-default
-        // value.
-        let Self {
-            vcpus: _,
-            memory: _,
-            disks: _,
-            kernel: _,
-            initrd: _,
-            cmdline: _,
-            ha: _,
-            priority: _,
-            nics: _,
-            cpu_profile,
-            cpu_level,
-            cluster: _,
-            pages: _,
-            hostname,
-            seed,
-            stop_timeout_s,
-            no_freeze,
-            pci,
-            memory_max,
-            pc,
-            container,
-        } = self;
-        let of_profile = cpu_profile.and_then(level_of).max(cpu_level.map(|_| 6));
-        let is_new = hostname.is_some() || seed.is_some() || stop_timeout_s.is_some() || *no_freeze;
-        let is_new = is_new || pci.is_some() || memory_max.is_some();
-        let of_seed = seed.as_ref().is_some_and(|seed| seed.has_changes()).then_some(6);
-        is_new
-            .then_some(5)
-            .max(of_profile)
-            .max(of_seed)
-            .max((pc.is_some() || container.is_some()).then_some(6))
-    }
-
-    /// Returns the settings that differ in `to`, each with the time at which the change takes effect.
-    #[must_use]
-    pub fn changes(&self, to: &Self) -> Vec<(Setting, TakesEffect)> {
-        let Self {
-            vcpus,
-            memory,
-            disks,
-            kernel,
-            initrd,
-            cmdline,
-            ha,
-            priority,
-            nics,
-            cpu_profile,
-            cpu_level,
-            cluster,
-            pages,
-            hostname,
-            seed,
-            stop_timeout_s,
-            no_freeze,
-            pci,
-            memory_max,
-            pc,
-            container,
-        } = self;
-        // Enabling HA takes effect only at the next boot: a VM that was started without a lease might keep running on a
-        // host that the pool considers down.
-        let of_ha = if to.ha == HaPolicy::Restart { TakesEffect::NextBoot } else { TakesEffect::Now };
-        let containers = container.as_deref().zip(to.container.as_deref());
-        let is_other_container = containers.is_some_and(|(old, new)| !old.has_settings_of(new));
-        let all = [
-            (*vcpus != to.vcpus, Setting::Vcpus, TakesEffect::NextBoot),
-            (*memory != to.memory, Setting::Memory, TakesEffect::NextBoot),
-            (*disks != to.disks, Setting::Disks, TakesEffect::NextBoot),
-            (*kernel != to.kernel, Setting::Kernel, TakesEffect::NextBoot),
-            (*initrd != to.initrd, Setting::Initrd, TakesEffect::NextBoot),
-            (*cmdline != to.cmdline, Setting::Cmdline, TakesEffect::NextBoot),
-            (*ha != to.ha, Setting::Ha, of_ha),
-            (*priority != to.priority, Setting::HaPriority, TakesEffect::Now),
-            (*nics != to.nics, Setting::Nics, TakesEffect::NextBoot),
-            (*cpu_profile != to.cpu_profile, Setting::CpuProfile, TakesEffect::NextBoot),
-            (*cpu_level != to.cpu_level, Setting::CpuLevel, TakesEffect::NextBoot),
-            (*cluster != to.cluster, Setting::Cluster, TakesEffect::WhileStopped),
-            (*pages != to.pages, Setting::HugePages, TakesEffect::NextBoot),
-            (*hostname != to.hostname, Setting::Hostname, TakesEffect::NextBoot),
-            (*seed != to.seed, Setting::Seed, TakesEffect::NextBoot),
-            (*stop_timeout_s != to.stop_timeout_s, Setting::StopTimeout, TakesEffect::Now),
-            (*no_freeze != to.no_freeze, Setting::Freeze, TakesEffect::Now),
-            (pci.is_some() != to.pci.is_some(), Setting::Bus, TakesEffect::NextBoot),
-            (*memory_max != to.memory_max, Setting::MemoryMax, TakesEffect::NextBoot),
-            (pc.is_some() != to.pc.is_some(), Setting::Machine, TakesEffect::NextBoot),
-            (is_other_container, Setting::Container, TakesEffect::NextBoot),
-            (self.guest() != to.guest(), Setting::GuestKernel, TakesEffect::NextBoot),
-        ];
-        let common =
-            all.into_iter().filter(|(differs, ..)| *differs).map(|(_, setting, when)| (setting, when));
-        common
-            .chain(self.pc_changes(to).into_iter().map(|name| (Setting::Pc(name), TakesEffect::NextBoot)))
-            .collect()
-    }
-
-    /// Returns the names of the q35 settings that differ. The model of an added or removed device does not count.
-    fn pc_changes(&self, to: &Self) -> Vec<&'static str> {
-        let (Some(old), Some(new)) = (&self.pc, &to.pc) else { return Vec::new() };
-        let mut names: Vec<_> = old.changes(new).collect();
-        let mut disks = self.disk_volumes().filter(|disk| to.disks.contains(&(*disk).into()));
-        if old.disk_model == new.disk_model && disks.any(|disk| self.disk_model(disk) != to.disk_model(disk))
-        {
-            names.push("disk_models");
-        }
-        let mut nics = self.nics.iter().filter(|nic| to.nics.contains(nic));
-        if old.nic_model == new.nic_model && nics.any(|nic| self.nic_model(nic) != to.nic_model(nic)) {
-            names.push("nic_models");
-        }
-        names
     }
 }

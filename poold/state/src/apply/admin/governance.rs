@@ -9,17 +9,13 @@ use crate::{
     apply::{Applied, Change, check_length, check_name, check_object_limit, check_range, find_mut},
     command::{Govern, NewCa, PoolChange, RemoveMode},
     features::Feature,
-    limits::{
-        ACCESS_TOKEN_TTL_MS_MAX, ACCESS_TOKENS_MAX, BANDWIDTH_MAX, CPU_OVERCOMMIT_MAX, PEM_BYTES_MAX,
-        REPLICAS_MAX, SCRUB_BYTES_PER_S_MIN, SCRUB_INTERVAL_MS_MAX, UNCLAIMED_KEEP_MS_MAX,
-        UNCLAIMED_KEEP_MS_MIN, VERSION_BYTES_MAX,
-    },
+    limits::{ACCESS_TOKEN_TTL_MS_MAX, ACCESS_TOKENS_MAX, PEM_BYTES_MAX, VERSION_BYTES_MAX},
     outcome::Outcome,
-    rejection::{Field, GovernRejection, MetadataRejection, ObjectKind, Rejection},
+    rejection::{Field, GovernRejection, MetadataRejection, ObjectKind, Rejection, check_setting},
     state::{AccessToken, EventKind, Host, HostState, OldCa, PoolState, Role},
 };
 use types::labels::format_pairs;
-use types::{ByteCount, HostId, TokenId};
+use types::{ByteCount, HostId, TokenId, settings::PoolSetting};
 
 impl PoolState {
     /// Looks up an access token by the BLAKE3 hash of its secret and returns it with its effective role. Returns `None`
@@ -153,12 +149,12 @@ impl Change<'_> {
             descriptions.push(format!("name is {name}"));
         }
         if let Some(replicas) = change.replicas_default {
-            check_range(Field::Replicas, replicas.into(), 1, REPLICAS_MAX.into())?;
+            check_setting(Field::Replicas, replicas.into(), PoolSetting::Replicas.range())?;
             self.state.settings.replicas_default = replicas;
             descriptions.push(format!("replicas-default is {replicas}"));
         }
         if let Some(factor) = change.cpu_overcommit {
-            check_range(Field::CpuOvercommit, factor.into(), 1, CPU_OVERCOMMIT_MAX.into())?;
+            check_setting(Field::CpuOvercommit, factor.into(), PoolSetting::CpuOvercommit.range())?;
             self.state.settings.cpu_overcommit = factor;
             descriptions.push(format!("cpu-overcommit is {factor}"));
         }
@@ -167,18 +163,19 @@ impl Change<'_> {
             descriptions.push(format!("cpu-profile is {profile}"));
         }
         if let Some(ms) = change.scrub_interval_ms {
-            check_range(Field::ScrubInterval, ms, 0, SCRUB_INTERVAL_MS_MAX)?;
+            check_setting(Field::ScrubInterval, ms, PoolSetting::ScrubInterval.range())?;
             self.state.settings.scrub_interval_ms = ms;
             descriptions.push(format!("scrub-interval is {} s", ms / 1000));
         }
         if let Some(rate) = change.scrub_bytes_per_s {
-            check_range(Field::Bandwidth, rate, SCRUB_BYTES_PER_S_MIN, BANDWIDTH_MAX)?;
+            check_setting(Field::Bandwidth, rate, PoolSetting::ScrubRate.range())?;
             self.state.settings.scrub_bytes_per_s = rate;
             descriptions.push(format!("scrub-rate is {} per second", ByteCount(rate)));
         }
         if let Some(ms) = change.unclaimed_keep_ms {
-            let least = if ms == 0 { 0 } else { UNCLAIMED_KEEP_MS_MIN };
-            check_range(Field::UnclaimedKeep, ms, least, UNCLAIMED_KEEP_MS_MAX)?;
+            if ms != 0 {
+                check_setting(Field::UnclaimedKeep, ms, PoolSetting::UnclaimedKeep.range())?;
+            }
             self.state.settings.unclaimed_keep_ms = Some(ms);
             descriptions.push(format!("unclaimed-keep is {}", types::units::duration::show_ms(ms)));
         }

@@ -17,7 +17,7 @@ use std::{
     collections::BTreeSet,
     net::{IpAddr, SocketAddr},
 };
-use types::{Ipv4Range, Ipv4Subnet, MacAddress, NetworkId, VmId};
+use types::{Ipv4Range, Ipv4Subnet, MacAddress, NetworkId, VmId, settings::NetworkSetting};
 
 /// First byte of every generated MAC address: locally administered, unicast.
 const MAC_FIRST: u8 = 0x0a;
@@ -242,7 +242,11 @@ pub(crate) fn check_link(link: &NetworkLink) -> Result<(), NetworkRejection> {
     if !is_interface_name(interface) {
         return Err(NetworkRejection::BadInterface { name: crate::apply::truncate_text(interface) });
     }
-    if (1..=4094).contains(&vlan) { Ok(()) } else { Err(NetworkRejection::BadVlan { vlan }) }
+    if NetworkSetting::Vlan.range().contains(vlan.into()) {
+        Ok(())
+    } else {
+        Err(NetworkRejection::BadVlan { vlan })
+    }
 }
 
 /// Validates a network's addressing and gives a NAT network its default gateway.

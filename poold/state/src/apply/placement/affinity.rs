@@ -3,14 +3,14 @@
 use crate::{
     apply::{Applied, Change, check_name, check_object_limit, check_range, find_mut},
     command::{ChangeGroup, CreateGroup, SetGroup},
-    limits::{GROUP_MEMBERS_MAX, GROUPS_MAX, TURN_MS},
+    limits::{GROUP_MEMBERS_MAX, GROUPS_MAX},
     outcome::Outcome,
     plural::counted,
-    rejection::{Field, ObjectKind, Rejection},
+    rejection::{Field, ObjectKind, Rejection, check_setting},
     state::{EventKind, Group, GroupRule},
 };
 use std::collections::BTreeSet;
-use types::{GroupId, HostId, VmId};
+use types::{GroupId, HostId, VmId, settings::GroupSetting};
 
 impl Change<'_> {
     fn describe_members(&self, group: &Group) -> String {
@@ -109,7 +109,7 @@ impl Change<'_> {
     /// the group's rule.
     fn check_group(&self, group: &mut Group) -> Result<(), Rejection> {
         if let GroupRule::InOrder { delay_s } = group.rule {
-            check_range(Field::GroupDelay, delay_s.into(), 0, TURN_MS / 1000)?;
+            check_setting(Field::GroupDelay, delay_s.into(), GroupSetting::Delay.range())?;
             let mut seen = BTreeSet::new();
             group.vms.retain(|vm| seen.insert(*vm));
             self.check_one_order(group)?;

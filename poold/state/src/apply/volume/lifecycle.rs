@@ -5,14 +5,14 @@ use crate::{
     apply::{Applied, Change, check_name, check_object_limit, check_range},
     command::{IsrChange, VolumeStart},
     features::Feature,
-    limits::{REPLICAS_MAX, VOLUME_BYTES_MAX, VOLUME_BYTES_MIN, VOLUMES_MAX},
+    limits::{REPLICAS_MAX, VOLUMES_MAX},
     outcome::Outcome,
-    rejection::{Field, ObjectKind, Rejection},
+    rejection::{Field, ObjectKind, Rejection, check_setting},
     safety::Rule,
     state::{EpochStart, EventKind, IsrMember, PoolState, Store, TaskState, Volume},
 };
 use std::collections::BTreeSet;
-use types::{ByteCount, HostId, StoreId, VolumeId, limits::BLOCK_BYTES};
+use types::{ByteCount, HostId, StoreId, VolumeId, limits::BLOCK_BYTES, settings::VolumeSetting};
 
 impl PoolState {
     /// Returns the number of hosts that have a store matching `fits`.
@@ -36,7 +36,7 @@ impl PoolState {
             let may = u32::try_from(may).unwrap_or(REPLICAS_MAX);
             return Ok(may.clamp(1, self.settings.replicas_default.max(1)));
         };
-        check_range(Field::Replicas, wanted.into(), 1, REPLICAS_MAX.into())?;
+        check_setting(Field::Replicas, wanted.into(), VolumeSetting::Replicas.range())?;
         Ok(wanted)
     }
 
@@ -267,7 +267,7 @@ impl Change<'_> {
 }
 
 pub(crate) fn check_size(size: ByteCount) -> Result<(), Rejection> {
-    check_range(Field::VolumeSize, size.0, VOLUME_BYTES_MIN, VOLUME_BYTES_MAX)?;
+    check_setting(Field::VolumeSize, size.0, VolumeSetting::Size.range())?;
     if size.0.is_multiple_of(BLOCK_BYTES as u64) {
         return Ok(());
     }

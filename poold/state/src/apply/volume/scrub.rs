@@ -1,15 +1,15 @@
 //! Scrubs: scheduling, requests and results. The volume's owner runs a scrub in the background.
 
 use crate::{
-    apply::{Applied, Change, check_range, truncate_text},
+    apply::{Applied, Change, truncate_text},
     command::ScrubEnd,
-    limits::{BANDWIDTH_MAX, PLANNED_WORK_MS, SCRUB_BYTES_PER_S, SCRUB_BYTES_PER_S_MIN, SCRUB_PATIENCE},
+    limits::{PLANNED_WORK_MS, SCRUB_BYTES_PER_S, SCRUB_PATIENCE},
     outcome::Outcome,
-    rejection::{Field, Rejection, VolumeRejection},
+    rejection::{Field, Rejection, VolumeRejection, check_setting},
     state::{EventKind, PoolState, Scrub, ScrubCounts, ScrubRecord, TaskKind, TaskState, Volume},
 };
 use std::collections::BTreeSet;
-use types::{Epoch, HostId, StoreId, TaskId, VolumeId};
+use types::{Epoch, HostId, StoreId, TaskId, VolumeId, settings::PoolSetting};
 
 impl PoolState {
     /// Returns the volumes that are due for a scrub, most overdue first. Skips volumes that share a store with another
@@ -58,7 +58,7 @@ impl Change<'_> {
             self.check_no_transfer_session(id)?;
         }
         if let Some(rate) = bytes_per_s {
-            check_range(Field::Bandwidth, rate, SCRUB_BYTES_PER_S_MIN, BANDWIDTH_MAX)?;
+            check_setting(Field::Bandwidth, rate, PoolSetting::ScrubRate.range())?;
         }
         let store = replica.and_then(|host| self.state.replica_at(volume, host));
         if let Some(host) = replica {

@@ -5,15 +5,14 @@
 
 use super::lifecycle::check_size;
 use crate::{
-    apply::{Applied, Change, check_name, check_range},
+    apply::{Applied, Change, check_name},
     command::SetVolume,
     features::Feature,
-    limits::{BANDWIDTH_MAX, OPERATIONS_PER_S_MAX, REPLICAS_MAX},
     outcome::Outcome,
-    rejection::{Field, ObjectKind, Rejection, VolumeRejection},
+    rejection::{Field, ObjectKind, Rejection, VolumeRejection, check_setting},
     state::{BackupSource, EventKind, PoolState, Store, Volume, VolumeLimits},
 };
-use types::{ByteCount, HostId, VolumeId, limits::BLOCK_BYTES};
+use types::{ByteCount, HostId, VolumeId, settings::VolumeSetting};
 
 impl PoolState {
     /// Checks that there are enough hosts for `wanted` replicas of a volume, counting its existing replicas on hosts
@@ -66,10 +65,10 @@ impl Change<'_> {
 
     pub(crate) fn limit_volume(&mut self, id: VolumeId, limits: VolumeLimits) -> Applied {
         if let Some(operations) = limits.operations_per_s {
-            check_range(Field::Operations, operations, 1, OPERATIONS_PER_S_MAX)?;
+            check_setting(Field::Operations, operations, VolumeSetting::Iops.range())?;
         }
         if let Some(bytes) = limits.bytes_per_s {
-            check_range(Field::Bandwidth, bytes, BLOCK_BYTES as u64, BANDWIDTH_MAX)?;
+            check_setting(Field::Bandwidth, bytes, VolumeSetting::Bandwidth.range())?;
         }
         let volume = self.volume_mut(id)?;
         if volume.limits != limits {
@@ -112,7 +111,7 @@ impl Change<'_> {
     }
 
     fn set_replicas(&mut self, id: VolumeId, wanted: u32) -> Result<(), Rejection> {
-        check_range(Field::Replicas, wanted.into(), 1, REPLICAS_MAX.into())?;
+        check_setting(Field::Replicas, wanted.into(), VolumeSetting::Replicas.range())?;
         self.mark_replicas_explicit(id)?;
         let volume = self.state.volume(id)?;
         let before = volume.replicas_wanted;

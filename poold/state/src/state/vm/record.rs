@@ -391,8 +391,7 @@ impl Vm {
     /// Sets the VM's desired settings. A running or suspended VM keeps using the settings that it started with.
     pub(crate) fn set_desired_spec(&mut self, spec: VmSpec) {
         // Apply the settings that only the control plane uses to the running VM too, since they need no reboot.
-        let (priority, stop_timeout_s, no_freeze) = (spec.priority, spec.stop_timeout_s, spec.no_freeze);
-        let machine = VmSpec { priority, stop_timeout_s, no_freeze, ..self.running_spec().clone() };
+        let machine = self.running_spec().clone().with_immediate(&spec);
         let has_machine = self.placement.is_some() || self.is_suspended();
         self.booted = (has_machine && machine != spec).then(|| Box::new(machine));
         self.spec = spec;

@@ -8,16 +8,14 @@ use super::{BalanceReason, PlannedMigration, is_migratable, violated_groups};
 use crate::{
     apply::{Applied, Change, PlacementPurpose, Reserved, permille, truncate_text},
     command::PoolChange,
-    limits::{
-        BALANCE_COOLDOWN_MS, BALANCE_INTERVAL_MS_MAX, BALANCE_INTERVAL_MS_MIN, BALANCE_SPREAD_PERMILLE,
-        PLANNED_WORK_MS,
-    },
+    limits::{BALANCE_COOLDOWN_MS, PLANNED_WORK_MS},
     outcome::Outcome,
-    rejection::{Field, Rejection, check_range},
+    rejection::{Field, Rejection, check_setting},
     state::{Host, Migration, MigrationCause, MigrationOutcome, PoolState, TaskKind, TaskState, Vm, VmState},
 };
 use std::collections::BTreeMap;
 use types::TaskId;
+use types::settings::PoolSetting;
 
 /// Returns whether a run that started now would migrate a VM.
 #[must_use]
@@ -98,14 +96,15 @@ impl Change<'_> {
     pub(crate) fn set_balancing(&mut self, change: &PoolChange) -> Result<Vec<String>, Rejection> {
         let mut descriptions = Vec::new();
         if let Some(ms) = change.balance_interval_ms {
-            let least = if ms == 0 { 0 } else { BALANCE_INTERVAL_MS_MIN };
-            check_range(Field::BalanceInterval, ms, least, BALANCE_INTERVAL_MS_MAX)?;
+            if ms != 0 {
+                check_setting(Field::BalanceInterval, ms, PoolSetting::BalanceInterval.range())?;
+            }
             self.state.balancing.interval_ms = ms;
             let interval = if ms == 0 { "never".to_owned() } else { Field::BalanceInterval.show(ms) };
             descriptions.push(format!("balance-interval is {interval}"));
         }
         if let Some(percent) = change.balance_threshold_percent {
-            check_range(Field::BalanceThreshold, percent.into(), BALANCE_SPREAD_PERMILLE / 10, 100)?;
+            check_setting(Field::BalanceThreshold, percent.into(), PoolSetting::BalanceThreshold.range())?;
             self.state.balancing.threshold_percent = percent;
             descriptions.push(format!("balance-threshold is {percent}"));
         }

@@ -1,5 +1,8 @@
 //! Limits that both ends of a connection, or several crates, rely on. A limit used by only one crate is defined there.
 
+pub mod api;
+pub mod pool;
+
 /// Size of a volume block and of a guest page in bytes: the smallest unit that x86 and virtio-blk share.
 pub const BLOCK_BYTES: usize = 4096;
 
