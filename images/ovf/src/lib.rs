@@ -1,5 +1,5 @@
 //! Reads and writes appliances in the Open Virtualization Format (OVF and OVA, DMTF DSP0243): descriptors and their
-//! packages. Both `poolctl` and the daemon use this crate for imports.
+//! packages. Both `poolctl` and the daemon use this crate for imports and exports.
 //!
 //! ```text
 //!  .ova, .ovf ─▶ contents ─▶ text ─▶ read (items, references, properties) ─▶ Appliance ─▶ plan: names, networks, group
@@ -16,6 +16,7 @@
 
 mod contents;
 mod excerpts;
+pub mod export;
 mod items;
 mod manifest;
 mod package;
@@ -47,7 +48,7 @@ pub const TEXT_BYTES_MAX: usize = 4 << 20;
 pub const MACHINES_MAX: usize = 64;
 
 /// Maximum number of disks per machine, equal to the pool's limit for a VM.
-pub const DISKS_MAX: usize = 16;
+pub const DISKS_MAX: usize = types::limits::pool::VM_DISKS_MAX;
 
 /// Maximum number of files that make up one disk: a delta disk and its ancestors. VMware allows 32 snapshots in a
 /// chain.

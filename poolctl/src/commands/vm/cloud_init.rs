@@ -114,9 +114,9 @@ pub fn nic_warning(request: &v1::SetVmRequest, vm: &v1::Vm) -> Option<String> {
     }
 }
 
-/// Returns whether a VM's SSH keys were replaced after the snapshot with this ID was taken.
-pub fn has_removed_keys(vm: &v1::Vm, snapshot_id: u64) -> bool {
-    seed_of(vm).is_some_and(|seed| seed.keys_replaced_revision > snapshot_id)
+/// Returns whether a VM's SSH keys were ever replaced.
+pub fn has_removed_keys(vm: &v1::Vm) -> bool {
+    seed_of(vm).is_some_and(|seed| seed.keys_replaced_revision > 0)
 }
 
 #[cfg(test)]

@@ -4,7 +4,6 @@
 //!  descriptor │ manifest │ disk │ disk │ …       lengths and checksums are filled in when a disk is written
 //! ```
 
-use super::cloud_init::{has_removed_keys, seed_of};
 use crate::{
     client::{call, new_meta},
     commands::volume::{Download, Pieces, Received, check_none_skipped, download, file_failure},
@@ -16,8 +15,10 @@ use crate::{
 };
 use clap::{Args, ValueEnum, ValueHint};
 use images::{ImageError, NewFile, VmdkStream};
-use ovf::{Disk, Hardware, Machine, Nic, Platform};
-use proto::pc::{DiskModel, GuestOs, NicModel};
+use ovf::{
+    Hardware,
+    export::{self, Options, Source},
+};
 use proto::v1::{
     self, ExportVolumeRequest, ListVmSnapshotsRequest, SnapshotRef, VmRef, VolumeRef,
     snapshot_service_client::SnapshotServiceClient, vm_service_client::VmServiceClient,
@@ -71,14 +72,6 @@ enum Target {
 /// File name extensions of descriptors and standalone disk images, which an archive must not have.
 const OTHER_ENDINGS: [&str; 8] = ["ovf", "vmdk", "vdi", "vhd", "vhdx", "qcow2", "raw", "img"];
 
-/// A disk to be exported.
-struct Export {
-    volume: String,
-    /// Name of the snapshot to export; empty for the volume's current state.
-    snapshot: String,
-    size_bytes: u64,
-}
-
 /// Exports a VM to a new .ova file.
 ///
 /// # Errors
@@ -88,31 +81,23 @@ pub async fn run(arguments: ExportArguments, session: &mut Session) -> Result<()
     check_name(&path)?;
     let (name, snapshot) = given.split_once('@').unwrap_or((&given, ""));
     let vm = call!(session.client, VmServiceClient, show, VmRef { r#ref: name.to_owned() }).await?;
-    if vm.container.is_some() {
-        let cause = "a container has no kernel on its disks, so no other hypervisor can boot it";
-        let failure = Failure::new(Exit::Blocked, "VM_IS_CONTAINER", format!("vm {name}"), cause);
-        return Err(failure.with_remedy("back it up, or export its disks with `poolctl volume export`"));
-    }
+    export::check(&vm, snapshot).map_err(|error| {
+        Failure::new(Exit::Blocked, error.reason_code(), format!("vm {}", vm.name), error.to_string())
+            .with_remedy(error.remedy())
+    })?;
     let disks = match snapshot {
         "" => present_disks(session, &vm).await?,
         snapshot => snapshot_disks(session, &vm, snapshot).await?,
     };
-    let mut machine = machine(&vm, &disks);
-    if keep_macs {
-        machine.platform.uuid = vm.pc.as_ref().and_then(|pc| pc.uuid.clone());
-        for (exported, nic) in machine.nics.iter_mut().zip(&vm.nics) {
-            exported.mac = Some(nic.mac.clone());
-        }
-    }
     let hardware = match target {
         Target::Vmware => Hardware::Vmware,
         Target::Virtualbox => Hardware::VirtualBox,
     };
+    let appliance = export::describe(&vm, disks, Options { hardware, keep_macs });
     let failed = |error: ImageError| file_failure(&path, &error);
-    let mut archive = Archive::begin(&path, &machine, hardware).map_err(failed)?;
+    let mut archive = Archive::begin(&path, &vm.name, &appliance).map_err(failed)?;
     let mut all_skipped = 0;
-    for (disk, file) in disks.into_iter().zip(machine.disks.iter().filter_map(|disk| disk.file.clone())) {
-        let Export { volume, snapshot, .. } = disk;
+    for v1::ApplianceDisk { file, volume, snapshot, .. } in appliance.disks {
         let request =
             ExportVolumeRequest { meta: new_meta(), volume, snapshot, since: String::new(), skip_damaged };
         let write = move |size, pieces: Pieces| -> Result<Archive, ImageError> {
@@ -124,39 +109,9 @@ pub async fn run(arguments: ExportArguments, session: &mut Session) -> Result<()
         archive = written.map_err(failed)?;
     }
     archive.finish().map_err(failed)?;
-    if target == Target::Vmware {
-        warning(
-            "note: the appliance has devices for VMware and Proxmox; for VirtualBox, use --target virtualbox",
-        );
-    }
-    if vm.pc.as_ref().is_some_and(|pc| !pc.firmware_volume.is_empty()) {
-        warning(
-            "warning: the appliance has neither the UEFI variables nor the TPM; BitLocker needs its recovery key unless it was suspended",
-        );
-    }
-    if let Some(text) = mac_warning(&vm, keep_macs) {
-        warning(&text);
-    }
+    appliance.warnings.iter().for_each(|text| warning(text));
     check_none_skipped(&format!("vm {given}"), all_skipped)?;
     session.output.changed(&vm, &format!("vm {given} exported to {}", path.display()))
-}
-
-/// Returns advice on keeping the guest's network working after the import. The seed disk is not exported, so cloud-init
-/// does not rewrite the network configuration.
-fn mac_warning(vm: &v1::Vm, keep_macs: bool) -> Option<String> {
-    let macs = vm.nics.iter().map(|nic| nic.mac.as_str()).collect::<Vec<_>>().join(", ");
-    let tie = if seed_of(vm).is_some() { "cloud-init has tied" } else { "the guest may have tied" };
-    let text = if keep_macs {
-        format!(
-            "note: VirtualBox and Proxmox ignore the MAC addresses of an appliance; set them there after the import: {macs}"
-        )
-    } else {
-        format!(
-            "warning: {tie} the network configuration to the MAC addresses, which the appliance leaves out; export with --keep-macs, or \
-             set them after the import: {macs}"
-        )
-    };
-    (!vm.nics.is_empty()).then_some(text)
 }
 
 /// Rejects a file extension that denotes another format, because other programs rely on the extension.
@@ -170,27 +125,18 @@ fn check_name(path: &Path) -> Result<(), Failure> {
     Err(Failure::new(Exit::Usage, "USAGE", format!("file {}", path.display()), cause).with_remedy(remedy))
 }
 
-async fn present_disks(session: &mut Session, vm: &v1::Vm) -> Result<Vec<Export>, Failure> {
-    if vm.state != "stopped" && vm.state != "failed" {
-        let name = &vm.name;
-        let cause = format!("it is {}", vm.state);
-        let remedy =
-            format!("take a snapshot with `poolctl vm snapshot {name} NAME`, and export {name}@NAME");
-        return Err(
-            Failure::new(Exit::Blocked, "VM_NOT_STOPPED", format!("vm {name}"), cause).with_remedy(remedy)
-        );
-    }
+async fn present_disks(session: &mut Session, vm: &v1::Vm) -> Result<Vec<Source>, Failure> {
     let mut disks = Vec::new();
     for volume in &vm.disks {
         let request = VolumeRef { r#ref: volume.clone() };
         let size_bytes = call!(session.client, VolumeServiceClient, show, request).await?.size_bytes;
-        disks.push(Export { volume: volume.clone(), snapshot: String::new(), size_bytes });
+        disks.push(Source { volume: volume.clone(), snapshot: String::new(), size_bytes });
     }
     Ok(disks)
 }
 
 /// Returns the disks of a VM snapshot.
-async fn snapshot_disks(session: &mut Session, origin: &v1::Vm, name: &str) -> Result<Vec<Export>, Failure> {
+async fn snapshot_disks(session: &mut Session, origin: &v1::Vm, name: &str) -> Result<Vec<Source>, Failure> {
     let vm = origin.name.as_str();
     let request = ListVmSnapshotsRequest { vm: vm.to_owned(), ..Default::default() };
     let all = call!(session.client, VmServiceClient, list_snapshots, request).await?;
@@ -200,55 +146,15 @@ async fn snapshot_disks(session: &mut Session, origin: &v1::Vm, name: &str) -> R
         Failure::new(Exit::NotFound, "SNAPSHOT_NOT_FOUND", format!("snapshot {vm}@{name}"), cause)
             .with_remedy(format!("see `poolctl vm snapshots {vm}`"))
     })?;
-    if has_removed_keys(origin, found.id) {
-        warning(&format!(
-            "warning: {vm}@{name} holds SSH keys that were removed later; to export it without them, clone it, boot the clone once, and \
-             export the clone"
-        ));
+    if let Some(text) = export::snapshot_warning(origin, &found) {
+        warning(&text);
     }
     let mut disks = Vec::new();
     for part in found.disks {
         let request = SnapshotRef { r#ref: part };
-        let v1::Snapshot { volume, name, size_bytes, .. } =
-            call!(session.client, SnapshotServiceClient, show, request).await?;
-        disks.push(Export { volume, snapshot: name, size_bytes });
+        disks.push(call!(session.client, SnapshotServiceClient, show, request).await?.into());
     }
     Ok(disks)
-}
-
-/// Describes a VM for the OVF descriptor. MAC addresses are omitted, because the original VM may still use them.
-fn machine(vm: &v1::Vm, disks: &[Export]) -> Machine {
-    let disk = |(number, disk): (usize, &Export)| Disk {
-        file: Some(format!("{}-disk{}.vmdk", vm.name, number + 1)),
-        capacity_bytes: Some(disk.size_bytes),
-    };
-    Machine {
-        name: vm.name.clone(),
-        vcpus: vm.vcpus.into(),
-        memory_bytes: vm.memory_bytes,
-        platform: vm.pc.as_ref().map(|pc| platform(vm, pc)).unwrap_or_default(),
-        disks: disks.iter().enumerate().map(disk).collect(),
-        nics: vm.nics.iter().map(|nic| Nic { network: nic.network.clone(), mac: None }).collect(),
-        others: Vec::new(),
-        start: None,
-    }
-}
-
-/// Describes the hardware of a q35 VM. Other hypervisors lack virtio, so a system other than Linux gets the models for
-/// which it needs no additional drivers.
-fn platform(vm: &v1::Vm, pc: &v1::PcSpec) -> Platform {
-    let os: GuestOs = pc.os().parse().unwrap_or_default();
-    let disk = vm.disks.first().and_then(|name| pc.disk_models.get(name)).or(pc.disk_model.as_ref());
-    let disk = disk.and_then(|name| name.parse().ok()).filter(|model| *model != DiskModel::Virtio);
-    let nic = pc.nic_model().parse().ok().filter(|model| *model != NicModel::Virtio);
-    Platform {
-        firmware: pc.firmware().parse().ok(),
-        secure_boot: pc.secure_boot(),
-        is_windows: os == GuestOs::Windows,
-        uuid: None,
-        disk_model: disk.or((os != GuestOs::Linux).then_some(DiskModel::Sata)),
-        nic_model: nic.or((os != GuestOs::Linux).then_some(NicModel::E1000e)),
-    }
 }
 
 /// Builds a POSIX ustar header for an archive member.
@@ -317,7 +223,7 @@ fn line(name: &str, digest: &Digest) -> String {
 }
 
 impl Archive {
-    fn begin(path: &Path, machine: &Machine, hardware: Hardware) -> Result<Self, ImageError> {
+    fn begin(path: &Path, vm: &str, appliance: &v1::ApplianceDescription) -> Result<Self, ImageError> {
         let mut archive = Self {
             file: NewFile::begin(path)?,
             at: 0,
@@ -325,18 +231,18 @@ impl Archive {
             manifest_len: 0,
             manifest: String::new(),
         };
-        let (text, name) = (ovf::write(machine, hardware), format!("{}.ovf", machine.name));
+        let (text, name) = (&appliance.ovf, format!("{vm}.ovf"));
         archive.add(&name, text.as_bytes())?;
         let checksum = digest(&SHA256, text.as_bytes());
         archive.manifest = line(&name, &checksum);
         // Write a placeholder for the manifest, to be filled in once the disks' checksums are known. Its length does
         // not depend on their values.
-        let disks = machine.disks.iter().filter_map(|disk| disk.file.as_deref());
+        let disks = appliance.disks.iter().map(|disk| &disk.file);
         archive.manifest_len =
             archive.manifest.len() + disks.map(|disk| line(disk, &checksum).len()).sum::<usize>();
         archive.manifest_at = archive.at + BLOCK_BYTES;
         let empty = vec![b'\n'; archive.manifest_len];
-        archive.add(&format!("{}.mf", machine.name), &empty)?;
+        archive.add(&format!("{vm}.mf"), &empty)?;
         Ok(archive)
     }
 
@@ -400,7 +306,9 @@ mod tests {
         let root = tempfile::tempdir().unwrap();
         let path = root.path().join("web.ova");
         let vm = v1::Vm { name: "web".into(), vcpus: 2, memory_bytes: 1 << 30, ..v1::Vm::default() };
-        Archive::begin(&path, &machine(&vm, &[]), Hardware::Vmware).unwrap().finish().unwrap();
+        let appliance =
+            export::describe(&vm, Vec::new(), Options { hardware: Hardware::Vmware, keep_macs: false });
+        Archive::begin(&path, &vm.name, &appliance).unwrap().finish().unwrap();
         let script = "tar -xf web.ova && sed 's/SHA256(\\(.*\\))= \\(.*\\)/\\2  \\1/' web.mf | sha256sum -c --quiet && test -s web.ovf";
         let done = Command::new("sh").arg("-ec").arg(script).current_dir(root.path()).status().unwrap();
         assert!(done.success());

@@ -134,7 +134,7 @@ pub async fn revert(
              already used: reboot it before it generates keys or passwords",
             name = vm.name
         ));
-        if vm.pending.iter().any(|setting| setting == "seed") && has_removed_keys(&vm, 0) {
+        if vm.pending.iter().any(|setting| setting == "seed") && has_removed_keys(&vm) {
             warning(
                 "warning: SSH keys that were removed after the snapshot work again until the guest reboots",
             );

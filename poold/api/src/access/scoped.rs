@@ -36,7 +36,7 @@ const ALLOWED: Calls = &[
     ("TemplateService", "Import Create List Show Delete CreateVm"),
     ("UploadService", "Import ReadAppliance ImportAppliance"),
     ("UserService", "WhoAmI"),
-    ("VmService", "Create Import CloneVm Set ChangeGuest Delete DeleteWithDisks"),
+    ("VmService", "Create Import DescribeAppliance CloneVm Set ChangeGuest Delete DeleteWithDisks"),
     ("VmService", "Start Stop Reboot Pause Resume Suspend Wake"),
     ("VmService", "List Show Where Explain Stats PlanCreate Snapshot ListSnapshots DeleteSnapshot Revert"),
     ("VolumeService", "Create Import CloneSnapshot Set Resize Revert Delete"),

@@ -109,6 +109,7 @@ pub(super) const PUBLIC: &[(&str, Methods)] = &[
             ("Explain", VIEW),
             ("Stats", VIEW),
             ("PlanCreate", VIEW),
+            ("DescribeAppliance", OPERATE),
             ("Snapshot", OPERATE),
             ("ListSnapshots", VIEW),
             ("DeleteWithDisks", OPERATE),

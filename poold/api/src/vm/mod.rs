@@ -1,5 +1,6 @@
 //! API for VMs, their snapshots and their consoles.
 
+mod appliance;
 pub mod console;
 mod create;
 pub mod exec;

@@ -5,7 +5,7 @@ use crate::{
     placement::plans,
     rpc::pagination,
     views,
-    vm::{create, guest_info, new_disks, snapshots, stats},
+    vm::{appliance, create, guest_info, new_disks, snapshots, stats},
 };
 use pool_state::scope::HIDDEN;
 use pool_state::{
@@ -28,12 +28,12 @@ use proto::{
     VmId,
     pc::DiskModel,
     v1::{
-        ChangeVmGuestRequest, CloneVmRequest, CreateVmPlan, CreateVmRequest, ImportVmsResponse,
-        ImportVolumePart, ImportedVm, ListVmSnapshotsRequest, ListVmSnapshotsResponse, ListVmsRequest,
-        ListVmsResponse, PlanCreateVmRequest, RequestMeta, RevertVmRequest, SetVmRequest, SnapshotVmRequest,
-        StartVmRequest, StopVmRequest, Task, Vm, VmChangeRequest, VmExplanation, VmRef, VmSnapshot,
-        VmSnapshotChangeRequest, VmStats, WakeVmRequest, change_vm_guest_request::Change,
-        vm_service_server::VmService,
+        ApplianceDescription, ChangeVmGuestRequest, CloneVmRequest, CreateVmPlan, CreateVmRequest,
+        DescribeApplianceRequest, ImportVmsResponse, ImportVolumePart, ImportedVm, ListVmSnapshotsRequest,
+        ListVmSnapshotsResponse, ListVmsRequest, ListVmsResponse, PlanCreateVmRequest, RequestMeta,
+        RevertVmRequest, SetVmRequest, SnapshotVmRequest, StartVmRequest, StopVmRequest, Task, Vm,
+        VmChangeRequest, VmExplanation, VmRef, VmSnapshot, VmSnapshotChangeRequest, VmStats, WakeVmRequest,
+        change_vm_guest_request::Change, vm_service_server::VmService,
     },
 };
 use tonic::{Request, Response, Status, Streaming};
@@ -208,6 +208,15 @@ impl VmService for VmApi {
         };
         let vms = vms.into_iter().map(view).collect::<Result<_, Status>>()?;
         Ok(Response::new(ImportVmsResponse { vms }))
+    }
+
+    async fn describe_appliance(
+        &self,
+        request: Request<DescribeApplianceRequest>,
+    ) -> Result<Response<ApplianceDescription>, Status> {
+        require_user(&request)?;
+        let state = self.context.read().await?;
+        Ok(Response::new(appliance::describe(&state, request.get_ref())?))
     }
 
     async fn set(&self, request: Request<SetVmRequest>) -> Result<Response<Vm>, Status> {

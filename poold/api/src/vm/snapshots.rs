@@ -10,7 +10,7 @@ use proto::{VmId, VmSnapshotId};
 use tonic::Status;
 
 /// Builds the API message for a VM snapshot.
-fn view(state: &PoolState, snapshot: &pool_state::state::VmSnapshot) -> v1::VmSnapshot {
+pub fn view(state: &PoolState, snapshot: &pool_state::state::VmSnapshot) -> v1::VmSnapshot {
     let not_frozen = match &snapshot.guest {
         GuestFiles::Running { why } => why.clone(),
         GuestFiles::ToFreeze | GuestFiles::Frozen => String::new(),

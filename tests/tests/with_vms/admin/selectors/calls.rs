@@ -81,6 +81,8 @@ VmService/ChangeGuest          FailedPrecondition {"vm": "$-cold", "password": {
 VmService/Set                  OK               {"vm": "$-cold", "spec": {"vcpus": 2}}
 VmService/Snapshot             OK               {"vm": "$-cold", "name": "second"}
 VmService/ListSnapshots        second           {"vm": "$-cold"}
+VmService/DescribeAppliance    Envelope         {"vm": "$-cold"}
+VmService/DescribeAppliance    Envelope         {"vm": "$-cold@$-state"}
 VmService/Revert               OK               {"snapshot": "$-cold@$-state"}
 VmService/CloneVm              OK               {"vm": "$-cold", "name": "clone"}
 VmService/CloneVm              OK               {"vm": "$-cold@$-state", "name": "old-clone", "full": true}
