@@ -5,7 +5,7 @@ use proto::cpu::{CpuProfile, ParseCpuProfileError};
 use proto::units::{
     duration, duration::ParseDurationError, name::trimmed, number, number::ParseNumberError, rate,
 };
-use proto::{ByteCount, MigrationId, TaskId, TokenId, VolumeId};
+use proto::{ByteCount, MigrationId, TaskId, TokenId, VolumeId, settings::Range};
 use std::{convert::Infallible, error::Error, fmt, net::Ipv4Addr, time::Duration};
 
 /// Error for an invalid command-line value.
@@ -189,6 +189,18 @@ where
         // The fallback is never used: `number` is at most `most`, so it fits into `T`.
         Ok(T::try_from(number).unwrap_or(most))
     }
+}
+
+/// Returns a parser for a whole number within a setting's range.
+///
+/// # Panics
+/// Panics if the range does not fit into `T`.
+pub fn within<T>(range: Range) -> impl Fn(&str) -> Result<T, ParseNumberError> + Clone + Send + Sync + 'static
+where
+    T: Copy + Into<u64> + TryFrom<u64, Error: std::fmt::Debug> + Send + Sync + 'static,
+{
+    let bound = |number| T::try_from(number).expect("the flag's type holds the setting's range");
+    whole(bound(range.min), bound(range.max))
 }
 
 /// Parses an IPv4 address.

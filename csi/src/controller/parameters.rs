@@ -1,5 +1,6 @@
 //! The parameters of storage classes and snapshot classes.
 
+use proto::limits::pool::REPLICAS_MAX;
 use proto::units::{number, rate};
 use proto::v1::Volume;
 use std::collections::BTreeMap;
@@ -7,9 +8,6 @@ use tonic::{Result, Status};
 
 /// Prefix of the keys that the sidecars add.
 const KUBERNETES: &str = "csi.storage.k8s.io/";
-
-/// The pool's limit of replicas for a volume.
-const REPLICAS_MAX: u64 = 5;
 
 /// Returns the parameters that the author of a class has written.
 pub fn of_class(given: &BTreeMap<String, String>) -> impl Iterator<Item = (&String, &String)> {
@@ -42,7 +40,7 @@ impl Parameters {
 
     fn set(&mut self, key: &str, value: &str) -> anyhow::Result<()> {
         match key {
-            "replicas" => self.replicas = Some(number::parse(value, 1..=REPLICAS_MAX)?.try_into()?),
+            "replicas" => self.replicas = Some(number::parse(value, 1..=REPLICAS_MAX.into())?.try_into()?),
             "iops" => self.operations_per_s_max = number::parse(value, 0..=u32::MAX.into())?,
             "bandwidth" => self.bytes_per_s_max = rate::parse(value)?.0,
             _ => anyhow::bail!("it is unknown; use replicas, iops, bandwidth or {KUBERNETES}fstype"),

@@ -3,7 +3,7 @@
 use types::limits::{HOST_NAME_BYTES_MAX, LABEL_BYTES_MAX, is_host_name};
 
 /// Maximum length of a user name that `useradd` accepts.
-const USER_NAME_BYTES_MAX: usize = 32;
+const USER_NAME_BYTES_MAX: usize = types::limits::pool::LOGIN_BYTES_MAX as usize;
 
 /// Error for a name or password hash that the guest would reject.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

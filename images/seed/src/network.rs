@@ -9,7 +9,7 @@ use std::fmt;
 use types::MacAddress;
 
 /// Maximum size of a user's network configuration, enough for a few hundred interfaces.
-pub const NETWORK_CONFIG_BYTES_MAX: usize = 64 << 10;
+pub const NETWORK_CONFIG_BYTES_MAX: usize = types::limits::pool::SEED_TEXT_BYTES_MAX as usize;
 
 /// Kernel argument that makes cloud-init rewrite the network configuration at this boot, and not only for a new instance. It is
 /// `{updates: {network: {when: [boot]}}}`, URL-encoded.

@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use std::io::Read as _;
 
 /// Maximum size of user data, which must fit into one Raft log entry.
-pub const USER_DATA_BYTES_MAX: usize = 64 << 10;
+pub const USER_DATA_BYTES_MAX: usize = types::limits::pool::SEED_TEXT_BYTES_MAX as usize;
 
 /// Lowercase prefixes of the first line that identify cloud-init's user data formats. Unlike in cloud-init, which tries
 /// the longest prefix first, the matching order does not matter here.

@@ -21,6 +21,37 @@ fn the_definition_is_sound() {
     Cli::command().debug_assert();
 }
 
+#[test]
+fn help_texts_give_the_limits_and_defaults_of_the_pool() {
+    use proto::defaults::*;
+    use proto::limits::{api::*, pool::*};
+    use proto::settings::{GroupSetting, VmSetting};
+    let (priority, delay) = (VmSetting::HaPriority.range(), GroupSetting::Delay.range());
+    let expected = [
+        ("vm set", format!("<{}-{}>", priority.min, priority.max)),
+        ("vm set", format!("new VM: {HA_PRIORITY_DEFAULT}]")),
+        ("vm set", format!("for {STOP_TIMEOUT_S_DEFAULT} seconds")),
+        ("vm set", format!("at most {MEMORY_GROWTH_MAX} times")),
+        ("vm migrate", format!("1 to {MIGRATION_CONNECTIONS_MAX} ")),
+        ("volume clone", format!("[default: {REPLICAS_DEFAULT},")),
+        ("group create", format!("at most {}m [default: {GROUP_DELAY_S_DEFAULT}s]", delay.max / 60)),
+        ("group set", format!("at most {}m", delay.max / 60)),
+        ("template import", format!("[default: {TEMPLATE_VCPUS_DEFAULT},")),
+        ("template import", format!("[default: {}GiB,", TEMPLATE_MEMORY_DEFAULT.0 >> 30)),
+        ("secret create", format!("at most {} KiB", SEED_TEXT_BYTES_MAX >> 10)),
+        ("container run", format!("at most {} KiB", SEED_TEXT_BYTES_MAX >> 10)),
+        ("container run", format!("mode {CONTAINER_FILE_MODE_DEFAULT:04o}")),
+        ("container run", format!("container: {CONTAINER_VCPUS_DEFAULT}]")),
+        ("container run", format!("container: {}MiB]", CONTAINER_MEMORY_DEFAULT.0 >> 20)),
+        ("container run", format!("container: {}MiB]", RESERVATION_DEFAULT.0 >> 20)),
+        ("container run", format!("with {}GiB", CONTAINER_DISK_DEFAULT.0 >> 30)),
+    ];
+    for (command, text) in expected {
+        let help = parse(&format!("{command} --help")).unwrap_err().to_string();
+        assert!(help.split_whitespace().collect::<Vec<_>>().join(" ").contains(&text), "{command}: {text}");
+    }
+}
+
 /// Sample command lines that cover every usage form of every `poolctl` command.
 const MANUAL: &[&str] = &[
     "pool status",

@@ -2,14 +2,14 @@
 
 use crate::{
     client::call,
-    commands::admin::upgrade::{LEVEL_OF_0_3, require_level},
+    commands::admin::upgrade::require_level,
     failure::{Exit, Failure},
     reference,
     session::Session,
 };
 use clap::Args;
 use proto::{
-    VmId,
+    Feature, VmId,
     labels::Selector,
     v1::{ListVmsRequest, Vm, vm_service_client::VmServiceClient},
 };
@@ -40,7 +40,7 @@ pub struct InventoryArguments {
 pub async fn run(arguments: InventoryArguments, session: &mut Session) -> Result<(), Failure> {
     let selector = arguments.selector.unwrap_or_default().to_string();
     if !selector.is_empty() {
-        require_level(session, LEVEL_OF_0_3, "--selector").await?;
+        require_level(session, Feature::Labels, "--selector").await?;
     }
     let request = ListVmsRequest { selector, ..ListVmsRequest::default() };
     let vms = call!(session.client, VmServiceClient, list, request).await?.vms;

@@ -15,6 +15,7 @@ use crate::{
 use clap::{Args, Subcommand, ValueEnum};
 use proto::{
     ByteCount, MigrationId, TaskId,
+    limits::pool::MIGRATION_CONNECTIONS_MAX,
     v1::{
         self, CancelMigrationRequest, ListMigrationsRequest, MigrationRef, StartMigrationRequest,
         migration_service_client::MigrationServiceClient,
@@ -65,7 +66,7 @@ pub struct MigrateArguments {
     #[arg(long, value_parser = reference::some_rate, value_name = "SIZE")]
     pub bandwidth: Option<ByteCount>,
     /// Number of connections for memory pages, 1 to 4 [default: depends on the CPUs of the source]
-    #[arg(long, value_name = "NUMBER", value_parser = reference::whole(1_u8, 4))]
+    #[arg(long, value_name = "NUMBER", value_parser = reference::whole(1, MIGRATION_CONNECTIONS_MAX))]
     pub connections: Option<u8>,
     /// Target downtime, such as 30ms
     #[arg(long, value_parser = reference::duration_ms, value_name = "DURATION")]

@@ -17,7 +17,7 @@ use proto::v1::{
     self, CreateNetworkRequest, DeleteNetworkRequest, ListNetworksRequest, ListNetworksResponse, NetworkRef,
     SetNetworkRequest, network_service_server::NetworkService,
 };
-use proto::{Ipv4Range, Ipv4Subnet};
+use proto::{Ipv4Range, Ipv4Subnet, settings::NetworkSetting};
 use std::{
     fmt::Display,
     net::{IpAddr, Ipv4Addr},
@@ -172,8 +172,9 @@ fn subnet(text: &str) -> Result<Ipv4Subnet, Status> {
 }
 
 fn tag(vlan: u32) -> Result<u16, Status> {
-    u16::try_from(vlan)
-        .map_err(|_| Status::invalid_argument(format!("VLAN {vlan} is not in the range 1 to 4094")))
+    u16::try_from(vlan).map_err(|_| {
+        Status::invalid_argument(format!("VLAN {vlan} is not in the range {}", NetworkSetting::Vlan.range()))
+    })
 }
 
 /// Returns a network's new link (bridge or VLAN), or `None` if the request doesn't change it.

@@ -9,7 +9,7 @@ use base64::engine::general_purpose::STANDARD;
 mod tests;
 
 /// Maximum total size of a VM's SSH keys, enough for a few hundred keys.
-pub const KEYS_BYTES_MAX: usize = 64 << 10;
+pub const KEYS_BYTES_MAX: usize = types::limits::pool::SEED_TEXT_BYTES_MAX as usize;
 
 /// Key types that sshd accepts, each with the number of fields after the type name in the key blob (RFC 4253, 6.6; RFC
 /// 5656, 3.1; RFC 8709, 4; PROTOCOL.u2f).

@@ -3,7 +3,7 @@
 use crate::{
     cells::{timestamp, words},
     client::{call, new_meta},
-    commands::admin::upgrade::{LEVEL_OF_0_3, require_level},
+    commands::admin::upgrade::require_level,
     failure::{Exit, Failure},
     output::{Object, hint, warning},
     reference::{self, Setting},
@@ -13,6 +13,7 @@ use crate::{
 use clap::{Subcommand, ValueHint};
 use proto::{
     ByteCount,
+    settings::PoolSetting,
     units::duration::show_ms,
     v1::{
         self, BackupChunk, BackupRequest, FinishCaRequest, ListHostsRequest, Pool, PoolSetRequest,
@@ -130,10 +131,10 @@ async fn set(settings: Vec<Setting>, session: &mut Session) -> Result<(), Failur
     }
     let sets_balancing = request.balance_interval_ms.is_some() || request.balance_threshold_percent.is_some();
     if sets_balancing {
-        require_level(session, LEVEL_OF_0_3, "automatic balancing").await?;
+        require_level(session, PoolSetting::BalanceInterval.feature(), "automatic balancing").await?;
     }
     if !request.nbd_listen.is_empty() {
-        require_level(session, LEVEL_OF_0_3, "setting nbd-listen").await?;
+        require_level(session, PoolSetting::NbdListen.feature(), "setting nbd-listen").await?;
     }
     let pool = call!(session.client, PoolServiceClient, set, request).await?;
     let mut sentence = format!(

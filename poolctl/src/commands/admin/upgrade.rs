@@ -7,20 +7,19 @@ use crate::{
     session::Session,
 };
 use clap::Subcommand;
+use proto::Feature;
 use proto::v1::{
     self, ListHostsRequest, PoolShowRequest, host_service_client::HostServiceClient,
     pool_service_client::PoolServiceClient,
 };
 use serde::Serialize;
 
-/// Feature level at which all hosts support the options added in version 0.3.
-pub const LEVEL_OF_0_3: u32 = 6;
-
 /// Checks that all hosts support the given options. An older host would ignore them and report success.
 ///
 /// # Errors
 /// Fails if the pool's feature level is too low.
-pub async fn require_level(session: &Session, needed: u32, options: &str) -> Result<(), Failure> {
+pub async fn require_level(session: &Session, feature: Feature, options: &str) -> Result<(), Failure> {
+    let needed = feature.level();
     let level = call!(session.client, PoolServiceClient, show, PoolShowRequest {}).await?.feature_level;
     if level >= needed {
         return Ok(());

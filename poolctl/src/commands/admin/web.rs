@@ -41,7 +41,7 @@ use tonic::codegen::Bytes;
 const CONNECTIONS_MAX: usize = 64;
 
 /// Maximum request body size: one upload chunk plus its framing.
-const REQUEST_BYTES_MAX: usize = (16 << 20) + 1024;
+const REQUEST_BYTES_MAX: usize = proto::limits::api::UPLOAD_CHUNK_BYTES_MAX + 1024;
 
 /// Hop-by-hop headers, which the proxy must not forward.
 const HOP_BY_HOP_HEADERS: [HeaderName; 6] = [

@@ -10,10 +10,7 @@ use super::{
     step::{Action, Outcome, Step},
 };
 use crate::{
-    commands::{
-        admin::upgrade::{LEVEL_OF_0_3, require_level},
-        volume::redundancy::warn_of_shortage,
-    },
+    commands::{admin::upgrade::require_level, volume::redundancy::warn_of_shortage},
     failure::{Exit, Failure},
     input::spawn_reader,
     output::{self, Format},
@@ -21,11 +18,9 @@ use crate::{
     session::Session,
 };
 use clap::{Args, ValueHint};
+use proto::Feature;
 use proto::labels::Selector;
 use std::{collections::BTreeMap, path::PathBuf};
-
-/// The feature level of release 0.2. Older hosts neither print nor change a VM's `spec`.
-const LEVEL_MIN: u32 = 5;
 
 /// Arguments of `poolctl apply`.
 #[derive(Debug, Default, Args)]
@@ -59,7 +54,7 @@ pub async fn run(arguments: ApplyArguments, session: &mut Session) -> Result<(),
         if input.manifests.is_empty() {
             return Err(input::empty("input"));
         }
-        require_level(session, LEVEL_OF_0_3, "--prune").await?;
+        require_level(session, Feature::Labels, "--prune").await?;
     }
     apply(input.manifests, arguments, session).await
 }
@@ -70,7 +65,7 @@ pub(super) async fn apply(
     session: &mut Session,
 ) -> Result<(), Failure> {
     let ApplyArguments { files: _, dry_run, prune, selector } = arguments;
-    require_level(session, LEVEL_MIN, "poolctl apply").await?;
+    require_level(session, Feature::VmSettings, "poolctl apply").await?;
     let current = Current::read(&session.client, &manifests).await?;
     let mut steps =
         match plan::make(manifests, &current, prune.then(|| selector.unwrap_or_default()).as_ref()) {

@@ -7,11 +7,11 @@ use super::{
 };
 use crate::{
     client::{Client, call},
-    commands::admin::upgrade::LEVEL_OF_0_3,
     failure::{Exit, Failure},
     freshness, names,
 };
 use proto::{
+    Feature,
     labels::{Labels, parse_pairs},
     v1::{
         self, backup_plan_service_client::BackupPlanServiceClient, group_service_client::GroupServiceClient,
@@ -153,7 +153,7 @@ impl Current {
                 let list = call!(client, GroupServiceClient, list, v1::ListGroupsRequest::default()).await?;
                 list.groups.into_iter().map(|group| (Settings::of(kind, &group), group.name)).collect()
             }
-            Kind::BackupPlan if self.pool.feature_level < LEVEL_OF_0_3 => Vec::new(),
+            Kind::BackupPlan if self.pool.feature_level < Feature::Backups.level() => Vec::new(),
             Kind::BackupPlan => {
                 let list =
                     call!(client, BackupPlanServiceClient, list, v1::ListBackupPlansRequest::default())

@@ -4,6 +4,7 @@
 
 use clap::ValueEnum;
 use proto::pc::{BootDevice, DiskModel, DisplayProtocol, Firmware, GuestOs, NicModel};
+use proto::settings::{GroupSetting, NetworkSetting, Range, Rule, VmSetting, VolumeSetting};
 use serde::Serialize;
 
 /// The kinds, in the order of their dependencies.
@@ -65,6 +66,10 @@ const NAMES: Type = Type::List(&Type::Text);
 const SECONDS: Type = Type::Duration(1000);
 const POSITIVE: Type = Type::Number(1, u32::MAX as u64);
 
+const fn within(range: Range) -> Type {
+    Type::Number(range.min, range.max)
+}
+
 pub const METADATA: [&str; 3] = ["labels", "description", "protected"];
 pub const RETENTION_RULES: [&str; 6] = ["last", "hourly", "daily", "weekly", "monthly", "yearly"];
 
@@ -102,7 +107,7 @@ const VM: Table = &[
     ("initrd", Type::Text),
     ("cmdline", Type::Text),
     ("ha", Type::Choice(&["restart", "none"])),
-    ("ha_priority", Type::Number(1, 255)),
+    ("ha_priority", within(VmSetting::HaPriority.range())),
     ("cpu_profile", Type::CpuProfile),
     ("cpu_level", Type::CpuLevel),
     ("cluster", Type::Text),
@@ -162,7 +167,7 @@ const NETWORK: Table = &[
     ("nat", Type::Flag),
     ("bridge", Type::Text),
     ("uplink", Type::Text),
-    ("vlan", Type::Number(0, 4094)),
+    ("vlan", Type::Number(0, NetworkSetting::Vlan.range().max)),
     ("subnet", Type::Subnet),
     ("gateway", Type::Address),
     ("dns", Type::List(&Type::Address)),
@@ -222,6 +227,19 @@ impl Kind {
         }
     }
 
+    /// Returns the pool's rule for a setting, if it has one.
+    pub fn rule(self, key: &str) -> Option<Rule> {
+        let rules = match self {
+            Self::Vm if key == "disk_size_bytes" => return Some(VolumeSetting::Size.rule()),
+            Self::Vm => VmSetting::RULES,
+            Self::Network => NetworkSetting::RULES,
+            Self::Volume => VolumeSetting::RULES,
+            Self::Group => GroupSetting::RULES,
+            Self::BackupPlan => return None,
+        };
+        Rule::find(rules, key)
+    }
+
     /// Returns whether a field is printed but can't be set.
     pub fn is_status(self, key: &str) -> bool {
         let own = match self {
@@ -264,4 +282,26 @@ pub fn is_chosen_by_pool(key: &str) -> bool {
             | "pc.firmware_image"
             | "pc.firmware_volume"
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn files_and_the_table_of_settings_have_the_same_keys() {
+        let kinds: [(Kind, &[Rule], &[&str]); 4] = [
+            (Kind::Vm, VmSetting::RULES, &["power", "template", "guest_kernel"]),
+            (Kind::Volume, VolumeSetting::RULES, &[]),
+            (Kind::Network, NetworkSetting::RULES, &["nat"]),
+            (Kind::Group, GroupSetting::RULES, &["rule", "strength", "vms", "hosts"]),
+        ];
+        for (kind, rules, exceptions) in kinds {
+            let keys = || kind.settings().iter().map(|(key, _)| *key);
+            let without_rule = keys().filter(|key| kind.rule(key).is_none());
+            let without_key = rules.iter().filter(|rule| keys().all(|key| kind.rule(key) != Some(**rule)));
+            let unmatched: Vec<_> = without_rule.chain(without_key.map(|rule| rule.key)).collect();
+            assert_eq!(unmatched, exceptions, "{kind:?}");
+        }
+    }
 }

@@ -9,7 +9,7 @@ use super::{
 use crate::{
     client::{call, new_meta},
     commands::{
-        admin::upgrade::{LEVEL_OF_0_3, require_level},
+        admin::upgrade::require_level,
         labels::NewMetadata,
         vm::{
             from::provision,
@@ -26,7 +26,7 @@ use crate::{
 };
 use clap::Args;
 use proto::{
-    ByteCount,
+    ByteCount, Feature,
     v1::{self, vm_service_client::VmServiceClient},
 };
 
@@ -79,7 +79,7 @@ pub async fn run(arguments: RunArguments, session: &mut Session) -> Result<(), F
     let RunArguments { name, options, no_start, .. } = arguments;
     let mut container = v1::ContainerSpec::default();
     options.apply(&mut container).await?;
-    require_level(session, LEVEL_OF_0_3, "containers").await?;
+    require_level(session, Feature::Containers, "containers").await?;
     let metadata = arguments.metadata.check(session).await?.map(v1::Metadata::from);
     check_unused(&name, session).await?;
     let Source { template, image } = Source::resolve(&arguments.image, arguments.pull, session).await?;

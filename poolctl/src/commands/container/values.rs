@@ -21,8 +21,8 @@ use std::{
 };
 
 /// The pool's size limit of a secret or a file.
-pub const CONTENT_BYTES_MAX: u64 = 64 << 10;
-pub const MODE_DEFAULT: u32 = 0o644;
+pub const CONTENT_BYTES_MAX: u64 = proto::limits::pool::SEED_TEXT_BYTES_MAX;
+pub const MODE_DEFAULT: u32 = proto::defaults::CONTAINER_FILE_MODE_DEFAULT;
 
 /// Parses an absolute path in a container, and removes redundant slashes so that paths can be compared.
 pub fn path(text: &str) -> Result<String, AnyError> {

@@ -12,6 +12,7 @@ use clap::{Args, ValueHint};
 use proto::{
     ByteCount,
     limits::CHECK_KERNEL_BYTES_MAX,
+    limits::api::{CHECK_S_MAX, CHECK_S_MIN},
     v1::{
         CheckFinding, CheckHostRequest, HostCheck, ListHostsRequest, check_host_request::Kernel,
         check_service_client::CheckServiceClient, host_service_client::HostServiceClient,
@@ -50,10 +51,10 @@ pub struct CheckArgs {
 
 fn within(text: &str) -> Result<Duration, String> {
     let within = reference::duration_s(text).map_err(|error| error.to_string())?;
-    if (5..=3600).contains(&within.as_secs()) {
+    if (CHECK_S_MIN..=CHECK_S_MAX).contains(&within.as_secs()) {
         Ok(within)
     } else {
-        Err("write a time from 5s to 1h".to_owned())
+        Err(format!("write a time from {CHECK_S_MIN}s to {}h", CHECK_S_MAX / 3600))
     }
 }
 

@@ -4,13 +4,14 @@ use super::Labeled;
 use crate::{
     batch,
     client::{call, new_meta},
-    commands::admin::upgrade::{LEVEL_OF_0_3, require_level},
+    commands::admin::upgrade::require_level,
     failure::{Exit, Failure},
     reference,
     session::Session,
 };
 use clap::Args;
 use proto::{
+    Feature,
     labels::{LabelError, Selector, check_description, check_key, format_pairs, parse_pairs},
     v1::{
         self, SetMetadataRequest, metadata_service_client::MetadataServiceClient,
@@ -130,7 +131,7 @@ impl Change {
         if request == SetMetadataRequest::default() {
             return Ok(None);
         }
-        require_level(session, LEVEL_OF_0_3, "labels, descriptions and protection").await?;
+        require_level(session, Feature::Labels, "labels, descriptions and protection").await?;
         Ok(Some(Self(request)))
     }
 
@@ -192,7 +193,7 @@ pub async fn label(
     let LabelArguments { mut labels, selector } = arguments;
     labels.extend(selector.is_some().then(|| first.clone()));
     let change = Change(parse_changes(&labels).map_err(invalid)?);
-    require_level(session, LEVEL_OF_0_3, "labels").await?;
+    require_level(session, Feature::Labels, "labels").await?;
     let names = match selector {
         Some(selector) => kind.select(&selector, session).await?,
         None => vec![first],

@@ -14,6 +14,7 @@ use crate::{
 use clap::{Args, Subcommand, ValueEnum};
 use proto::{
     Ipv4Range, Ipv4Subnet, NetworkId,
+    settings::NetworkSetting,
     v1::{
         self, CreateNetworkRequest, DeleteNetworkRequest, ListNetworksRequest, NetworkRef,
         network_service_client::NetworkServiceClient,
@@ -100,7 +101,7 @@ pub struct LinkArguments {
     #[arg(long, value_name = "BRIDGE")]
     pub bridge: Option<String>,
     /// Attach VMs to this VLAN on --uplink
-    #[arg(long, value_name = "ID", requires = "uplink", value_parser = reference::whole(1_u16, 4094))]
+    #[arg(long, value_name = "ID", requires = "uplink", value_parser = reference::within::<u16>(NetworkSetting::Vlan.range()))]
     pub vlan: Option<u16>,
     /// Put VMs in this subnet behind NAT on each host; intended for labs
     #[arg(long, value_name = "CIDR")]

@@ -10,6 +10,7 @@ use crate::{
 use clap::Args;
 use proto::{
     Ipv4Range, Ipv4Subnet,
+    settings::NetworkSetting,
     v1::{AddressRanges, NameServers, SetNetworkRequest, network_service_client::NetworkServiceClient},
 };
 use std::error::Error;
@@ -33,7 +34,7 @@ pub struct SetArguments {
     #[arg(long, group = "change", value_name = "BRIDGE", conflicts_with_all = ["vlan", "uplink"])]
     pub bridge: Option<String>,
     /// VLAN ID
-    #[arg(long, group = "change", value_name = "ID", value_parser = reference::whole(1_u16, 4094))]
+    #[arg(long, group = "change", value_name = "ID", value_parser = reference::within::<u16>(NetworkSetting::Vlan.range()))]
     pub vlan: Option<u16>,
     /// Interface that carries the VLAN on every host
     #[arg(long, group = "change", value_name = "INTERFACE")]

@@ -21,6 +21,7 @@ use crate::{
 use clap::{Args, Subcommand, ValueEnum, ValueHint};
 use proto::{
     ByteCount, TaskId, TemplateId,
+    defaults::{TEMPLATE_MEMORY_DEFAULT, TEMPLATE_VCPUS_DEFAULT},
     v1::{
         self, CreateTemplateRequest, DeleteTemplateRequest, Metadata, NewTemplate, SetTemplateRequest, Task,
         Template, TemplateRef, template_service_client::TemplateServiceClient,
@@ -28,12 +29,6 @@ use proto::{
 };
 use std::{path::PathBuf, time::Duration};
 use system::OwnCatalogue;
-
-/// Default number of vCPUs for VMs created from an imported template.
-const VCPUS_DEFAULT: u32 = 2;
-
-/// Default memory size for VMs created from an imported template.
-const MEMORY_DEFAULT: ByteCount = ByteCount(2 << 30);
 
 /// Timeout for starting a template from a VM. A host first opens the VM's disk and checks that it is bootable.
 const CREATE_LIMIT: Duration = Duration::from_secs(180);
@@ -215,8 +210,8 @@ pub async fn run(command: TemplateCommand, session: &mut Session) -> Result<(), 
             wait_until_ready(session, &task, name, metadata).await
         }
         TemplateCommand::Import { name, file, system, from, own, format, replicas, mut settings, .. } => {
-            settings.vcpus = settings.vcpus.or(Some(VCPUS_DEFAULT));
-            settings.memory = settings.memory.or(Some(MEMORY_DEFAULT));
+            settings.vcpus = settings.vcpus.or(Some(TEMPLATE_VCPUS_DEFAULT));
+            settings.memory = settings.memory.or(Some(TEMPLATE_MEMORY_DEFAULT));
             let system = system.unwrap_or_else(|| name.clone());
             let file = match (file, from) {
                 (Some(file), _) => file,

@@ -11,10 +11,7 @@ use super::{
 };
 use crate::{
     client::{ATTEMPT_LIMIT, call, new_meta},
-    commands::{
-        admin::upgrade::{LEVEL_OF_0_3, require_level},
-        labels::NewMetadata,
-    },
+    commands::{admin::upgrade::require_level, labels::NewMetadata},
     failure::{Exit, Failure},
     output::warning,
     reference,
@@ -23,7 +20,7 @@ use crate::{
 };
 use clap::Args;
 use proto::{
-    ByteCount, MacAddress,
+    ByteCount, Feature, MacAddress,
     units::name,
     v1::{self, CreateVmRequest, vm_service_client::VmServiceClient},
 };
@@ -119,7 +116,7 @@ pub async fn run(arguments: CreateArguments, session: &mut Session) -> Result<()
         return from::run(base, from, session).await;
     }
     if from.disk_size.is_some() {
-        require_level(session, LEVEL_OF_0_3, "--disk-size without --from").await?;
+        require_level(session, Feature::Q35, "--disk-size without --from").await?;
     }
     let (nets, macs): (Vec<String>, Vec<String>) = nics.into_iter().map(|nic| (nic.network, nic.mac)).unzip();
     let request = CreateVmRequest {

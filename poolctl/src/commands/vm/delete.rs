@@ -4,7 +4,7 @@ use crate::{
     batch,
     client::{call, new_meta},
     commands::{
-        admin::upgrade::{LEVEL_OF_0_3, require_level},
+        admin::upgrade::require_level,
         labels::{Labeled, VmSelection, confirm_deletion},
     },
     failure::Failure,
@@ -12,6 +12,7 @@ use crate::{
     session::Session,
 };
 use clap::Args;
+use proto::Feature;
 use proto::v1::{Vm, VmChangeRequest, vm_service_client::VmServiceClient};
 
 /// Arguments of `vm delete`.
@@ -32,7 +33,7 @@ pub struct DeleteArguments {
 pub async fn run(arguments: DeleteArguments, session: &mut Session) -> Result<(), Failure> {
     let DeleteArguments { selection, disks, yes } = arguments;
     if disks {
-        require_level(session, LEVEL_OF_0_3, "--disks").await?;
+        require_level(session, Feature::ReusableNames, "--disks").await?;
     }
     let vms = selection.names(session).await?;
     if selection.selector.is_some() && !yes {

@@ -9,7 +9,7 @@
 use super::warn_of_macs;
 use crate::{
     client::{call, new_meta},
-    commands::admin::upgrade::{LEVEL_OF_0_3, require_level},
+    commands::admin::upgrade::require_level,
     commands::volume::{DiskFile, upload_disks},
     failure::{Exit, Failure},
     input::spawn_reader,
@@ -21,6 +21,7 @@ use crate::{
 use clap::{Args, ValueHint};
 use ovf::{Network, OpenDisk, Options, Package, PackageError, Plan, TakenNames};
 use proto::{
+    Feature,
     limits::volume_bytes,
     v1::{
         self, ImportVolumeHeader, ListVmsRequest, ListVolumesRequest, NewDisk, NewVms,
@@ -72,7 +73,7 @@ pub async fn run(arguments: ImportArguments, session: &mut Session) -> Result<()
     // Validate the options before reading the disks or contacting the pool.
     plan(&TakenNames::default())?;
     if keep_models {
-        require_level(session, LEVEL_OF_0_3, "--keep-models").await?;
+        require_level(session, Feature::Q35, "--keep-models").await?;
     }
     package.appliance().notes().iter().for_each(|note| warning(note));
     let shared = Arc::clone(&package);

@@ -28,7 +28,7 @@ use crate::{
     cells::{bytes, printable, timestamp, words},
     client::{call, new_meta},
     commands::{
-        admin::upgrade::{LEVEL_OF_0_3, require_level},
+        admin::upgrade::require_level,
         labels::{self, LabelArguments, Labeled, VmSelection},
         migration::{self, MigrateArguments},
     },
@@ -47,7 +47,7 @@ use import::ImportArguments;
 use login::{PasswordArguments, SshKeyArguments};
 use power::{StartOrder, Wait};
 use proto::{
-    TaskId, VmId,
+    Feature, TaskId, VmId,
     v1::{self, CloneVmRequest, Task, VmRef, vm_service_client::VmServiceClient},
 };
 use set::SetArguments;
@@ -332,7 +332,7 @@ pub async fn run(command: VmCommand, session: &mut Session) -> Result<(), Failur
         VmCommand::Clone { vm, name, full, seed, detach } => {
             let seed = seed.read()?;
             if seed.is_some() {
-                require_level(session, LEVEL_OF_0_3, "--ssh-key and --network-config").await?;
+                require_level(session, Feature::GuestSettings, "--ssh-key and --network-config").await?;
             }
             let of_vm = vm.split('@').next().unwrap_or_default().to_owned();
             let origin = call!(session.client, VmServiceClient, show, VmRef { r#ref: of_vm }).await?;

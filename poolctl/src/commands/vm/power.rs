@@ -9,6 +9,7 @@ use crate::{
     idempotent::{self, RequestOutcome},
     session::Session,
 };
+use proto::limits::pool::STOP_TIMEOUT_S_MAX;
 use proto::v1::{
     HostRef, ListTasksRequest, StartVmRequest, StopVmRequest, Task, Vm, VmChangeRequest,
     host_service_client::HostServiceClient, task_service_client::TaskServiceClient,
@@ -139,11 +140,8 @@ const CLEANUP_MARGIN: Duration = Duration::from_secs(15);
 /// setting.
 fn guest_timeout_s(limit: Option<Duration>) -> u32 {
     let seconds = limit.map_or(0, |limit| limit.saturating_sub(CLEANUP_MARGIN).as_secs());
-    u32::try_from(seconds).unwrap_or(u32::MAX).min(GUEST_TIMEOUT_S_MAX)
+    u32::try_from(seconds).unwrap_or(u32::MAX).min(STOP_TIMEOUT_S_MAX)
 }
-
-/// The pool's maximum shutdown timeout, in seconds.
-const GUEST_TIMEOUT_S_MAX: u32 = 3_600;
 
 /// Shuts down VMs, or powers them off if `force` is set.
 ///
@@ -213,7 +211,7 @@ mod tests {
     #[test]
     fn a_guest_gets_what_the_command_may_take_without_the_end() {
         let seconds = |limit: u64| guest_timeout_s(Some(Duration::from_secs(limit)));
-        assert_eq!([10, 300, 86_400].map(seconds), [0, 285, GUEST_TIMEOUT_S_MAX]);
+        assert_eq!([10, 300, 86_400].map(seconds), [0, 285, STOP_TIMEOUT_S_MAX]);
         assert_eq!(guest_timeout_s(None), 0);
     }
 }

@@ -13,7 +13,7 @@ use crate::{
     cells::{bytes, words},
     client::{call, new_meta},
     commands::{
-        admin::upgrade::{LEVEL_OF_0_3, require_level},
+        admin::upgrade::require_level,
         labels::{Labeled, SetMetadata},
     },
     failure::Failure,
@@ -24,7 +24,7 @@ use crate::{
 };
 use clap::{Args, builder::BoolishValueParser};
 use proto::{
-    ByteCount,
+    ByteCount, Feature,
     v1::{self, Metadata, SetVmRequest, VmRef, vm_service_client::VmServiceClient},
 };
 use serde_json::Value;
@@ -178,7 +178,7 @@ pub async fn run(arguments: SetArguments, session: &mut Session) -> Result<(), F
         return change.run(Labeled::Vm, request.vm, session).await;
     }
     if request.seed.is_some() || !request.change_nics.is_empty() {
-        require_level(session, LEVEL_OF_0_3, "--nic, --ssh-key and --network-config").await?;
+        require_level(session, Feature::GuestSettings, "--nic, --ssh-key and --network-config").await?;
     }
     if let Some(spec) = &mut request.spec {
         request.new_disk_bytes = take_sizes(&mut spec.disks, session).await?;

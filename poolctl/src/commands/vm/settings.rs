@@ -1,15 +1,9 @@
 //! VM settings whose flags are shared by `vm create` and `vm set`.
 
 use super::pc::{HEADING, Machine, PcSettings};
-use crate::{
-    commands::admin::upgrade::{LEVEL_OF_0_3, require_level},
-    failure::Failure,
-    reference,
-    session::Session,
-    sizes,
-};
+use crate::{commands::admin::upgrade::require_level, failure::Failure, reference, session::Session, sizes};
 use clap::{Args, ValueEnum, builder::BoolishValueParser};
-use proto::{ByteCount, v1};
+use proto::{ByteCount, settings::VmSetting, v1};
 
 /// High-availability policy: the action to take when a VM's host goes down.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -39,7 +33,7 @@ pub struct CommonSettings {
     #[arg(long, value_enum)]
     ha: Option<HaPolicy>,
     /// Recovery priority, highest first [default for a new VM: 100]
-    #[arg(long, value_name = "1-255", value_parser = reference::whole(1, u8::MAX))]
+    #[arg(long, value_name = "1-255", value_parser = reference::within::<u8>(VmSetting::HaPriority.range()))]
     ha_priority: Option<u8>,
     /// CPU features that the guest sees: host-common, x86-64-v2, x86-64-v2-aes, x86-64-v3, host, or default for the cluster's profile
     #[arg(long, value_parser = cpu_profile, value_name = "PROFILE")]
@@ -151,10 +145,10 @@ impl From<Settings> for v1::VmSpec {
 /// Fails if `spec` has a setting that a host of an older release would ignore without an error.
 pub async fn require_support(session: &Session, spec: &v1::VmSpec) -> Result<(), Failure> {
     if !spec.cpu_level().is_empty() {
-        require_level(session, LEVEL_OF_0_3, "--cpu-level").await?;
+        require_level(session, VmSetting::CpuLevel.feature(), "--cpu-level").await?;
     }
     if spec.pc.is_some() || spec.machine() == reference::word(Machine::Q35) {
-        require_level(session, LEVEL_OF_0_3, "the q35 machine").await?;
+        require_level(session, VmSetting::Machine.feature(), "the q35 machine").await?;
     }
     Ok(())
 }

@@ -2,12 +2,13 @@
 
 use crate::{
     client::{Client, call, new_meta},
-    commands::admin::upgrade::{LEVEL_OF_0_3, require_level},
+    commands::admin::upgrade::require_level,
     failure::{Exit, Failure},
     names::COMPARE_LIMIT,
     output::{hint, warning},
     session::Session,
 };
+use proto::Feature;
 use proto::v1::{
     PoolShowRequest, RaiseReplicasRequest, Volume, pool_service_client::PoolServiceClient,
     volume_service_client::VolumeServiceClient,
@@ -15,7 +16,7 @@ use proto::v1::{
 
 /// Raises the replica count of all volumes that are below the pool's default, and lists those volumes.
 pub async fn raise(session: &mut Session) -> Result<(), Failure> {
-    require_level(session, LEVEL_OF_0_3, "volume raise-replicas").await?;
+    require_level(session, Feature::WantedReplicas, "volume raise-replicas").await?;
     let request = RaiseReplicasRequest { meta: new_meta() };
     let answer = call!(session.client, VolumeServiceClient, raise_replicas, request).await?;
     if answer.volumes.is_empty() && session.output.is_human_readable() {

@@ -1,9 +1,7 @@
 //! Authorization and validation for changes to a user's password and second factor (TOTP).
 
 use crate::access::check_grant;
-use crate::admin::passwords::{
-    self, PASSWORD_BYTES_MAX, PASSWORD_CHARS_MAX, PASSWORD_CHARS_MIN, step_of_code, verify_password,
-};
+use crate::admin::passwords::{self, PASSWORD_BYTES_MAX, step_of_code, verify_password};
 use crate::admin::rate_limit::Attempts;
 use pool_state::PoolState;
 use pool_state::command::Secret;
@@ -11,6 +9,7 @@ use pool_state::state::Role;
 use poold_core::auth::Principal;
 use poold_core::clock::unix_ms;
 use poold_core::status::{detailed, found};
+use proto::limits::api::{PASSWORD_CHARS_MAX, PASSWORD_CHARS_MIN};
 use std::time::Instant;
 use tonic::codegen::http::HeaderMap;
 use tonic::{Code, Status};

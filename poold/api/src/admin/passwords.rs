@@ -2,13 +2,10 @@
 
 use argon2::Argon2;
 use argon2::password_hash::{PasswordHash, PasswordHasher as _, PasswordVerifier as _, SaltString};
+use proto::limits::api::PASSWORD_CHARS_MAX;
 use ring::hmac;
 use std::sync::LazyLock;
 use tokio::sync::Semaphore;
-
-/// Minimum and maximum length of a password in characters.
-pub const PASSWORD_CHARS_MIN: usize = 10;
-pub const PASSWORD_CHARS_MAX: usize = 256;
 
 /// Maximum length of a password in bytes; a UTF-8 character has at most four.
 pub const PASSWORD_BYTES_MAX: usize = 4 * PASSWORD_CHARS_MAX;

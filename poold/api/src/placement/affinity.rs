@@ -11,6 +11,7 @@ use poold_core::auth::require_user;
 use poold_core::context::NodeContext;
 use proto::{
     HostId, VmId,
+    defaults::GROUP_DELAY_S_DEFAULT,
     v1::{
         ChangeGroupRequest, CreateGroupRequest, DeleteGroupRequest, Group, GroupRef, ListGroupsRequest,
         ListGroupsResponse, SetGroupRequest, group_service_server::GroupService,
@@ -37,11 +38,8 @@ fn hosts(state: &PoolState, names: &[String]) -> Result<Vec<HostId>, Status> {
     names.iter().map(|name| Ok(views::found(state.resolve_host(name))?.id)).collect()
 }
 
-/// Default start order delay: how long a VM without a guest agent runs before the next VM starts.
-const DELAY_S: u32 = 30;
-
 fn rule(word: &str, delay_s: Option<u32>) -> Result<GroupRule, Status> {
-    let in_order = GroupRule::InOrder { delay_s: delay_s.unwrap_or(DELAY_S) };
+    let in_order = GroupRule::InOrder { delay_s: delay_s.unwrap_or(GROUP_DELAY_S_DEFAULT) };
     let all =
         [GroupRule::Affinity, GroupRule::AntiAffinity, GroupRule::OnHosts, GroupRule::NotOnHosts, in_order];
     let rule = all.into_iter().find(|rule| rule.as_str() == word).ok_or_else(|| {
@@ -196,14 +194,17 @@ mod tests {
     #[test]
     fn only_groups_in_order_have_a_delay() {
         let in_order = |delay_s| GroupRule::InOrder { delay_s };
-        assert_eq!(rule("in-order", None).unwrap(), in_order(DELAY_S));
+        assert_eq!(rule("in-order", None).unwrap(), in_order(GROUP_DELAY_S_DEFAULT));
         assert!(rule("apart", Some(5)).is_err() && rule("near", None).is_err());
         let set = |present, word, delay_s| new_rule(present, word, delay_s).unwrap();
         assert_eq!(set(in_order(7), None, None), None);
         assert_eq!(set(in_order(7), None, Some(0)), Some(in_order(0)));
         assert_eq!(set(in_order(7), Some("in-order"), None), Some(in_order(7)));
         assert_eq!(set(in_order(7), Some("apart"), None), Some(GroupRule::AntiAffinity));
-        assert_eq!(set(GroupRule::AntiAffinity, Some("in-order"), None), Some(in_order(DELAY_S)));
+        assert_eq!(
+            set(GroupRule::AntiAffinity, Some("in-order"), None),
+            Some(in_order(GROUP_DELAY_S_DEFAULT))
+        );
         assert!(new_rule(GroupRule::AntiAffinity, None, Some(5)).is_err());
     }
 }

@@ -10,6 +10,7 @@ use poold_core::context::NodeContext;
 use poold_core::status::rejected;
 use proto::{
     HostId, VmId,
+    limits::api::TYPED_BYTES_MAX,
     v1::{
         AgentConsoleType, AgentScreen, AgentScreenInput, ConsoleLogResponse, ConsoleTypeRequest,
         ConsoleTypeResponse, MachineScreenRequest, ScreenInputRequest, ScreenInputResponse, ScreenRequest,
@@ -35,9 +36,6 @@ const PROCESS_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Maximum length of a console input session ID in bytes, enough for a UUID in any notation.
 const SESSION_BYTES_MAX: usize = 64;
-
-/// Maximum console input per request in bytes, about a pasted page.
-const TYPED_BYTES_MAX: usize = 4 << 10;
 
 /// Maximum screen input per request in bytes. SPICE also carries the clipboard and USB devices.
 const SCREEN_INPUT_BYTES_MAX: usize = 64 << 10;

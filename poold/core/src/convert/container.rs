@@ -14,6 +14,7 @@ use pool_state::{
 use proto::{
     ByteCount,
     container::{ContainerImage, ContainerKind, HealthCheck, Process, RestartPolicy},
+    defaults::CONTAINER_FILE_MODE_DEFAULT,
     limits::is_valid_name,
     v1,
 };
@@ -107,7 +108,10 @@ fn parse_files(
         format!("its files can have at most {each} each and {all} together; larger data belongs on a volume")
     })?;
     let parse = |file: v1::ContainerFile| {
-        let (path, mode) = (normalized_path(&file.path), if file.mode == 0 { 0o644 } else { file.mode });
+        let (path, mode) = (
+            normalized_path(&file.path),
+            if file.mode == 0 { CONTAINER_FILE_MODE_DEFAULT } else { file.mode },
+        );
         let sha256 = hex::encode(digest(&SHA256, &file.content));
         if file.content.is_empty() && file.sha256 != sha256 {
             if let Some(kept) = present.iter().find(|kept| kept.path == path) {

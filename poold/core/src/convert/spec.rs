@@ -18,6 +18,7 @@ use proto::{
     ByteCount, MacAddress, MemoryPages,
     cpu::{CpuLevel, CpuProfile, ParseCpuLevelError, ParseCpuProfileError},
     net::ParseMacError,
+    settings::VmSetting,
     v1,
 };
 use tonic::{Code, Status};
@@ -382,9 +383,10 @@ fn policy(word: &str) -> Result<HaPolicy, Status> {
 }
 
 fn priority(number: u32) -> Result<u8, Status> {
-    let priority = u8::try_from(number).ok().filter(|priority| *priority > 0);
+    let range = VmSetting::HaPriority.range();
+    let priority = u8::try_from(number).ok().filter(|_| range.contains(number.into()));
     priority
-        .ok_or_else(|| Status::invalid_argument(format!("ha priority {number} is not in the range 1 to 255")))
+        .ok_or_else(|| Status::invalid_argument(format!("ha priority {number} is not in the range {range}")))
 }
 
 #[cfg(test)]

@@ -17,7 +17,7 @@ pub use containers::{ContainerImages, Unpacked};
 pub use downloads::{Download, DownloadEvent, Downloads};
 pub use exports::{PartStream, VolumeTransfers};
 pub use imports::{Imported, new_template};
-pub use uploads::{CompleteUpload, PIECE_BYTES_MAX, UploadError, Uploads};
+pub use uploads::{CompleteUpload, UploadError, Uploads};
 pub use work_folders::WorkFolder;
 
 pub(crate) use exports::{CHUNK_QUEUE_LEN, forward_and_write};

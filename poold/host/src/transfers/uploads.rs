@@ -20,9 +20,6 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, SystemTime};
 use tokio_util::sync::CancellationToken;
 
-/// Maximum size of one upload chunk in bytes, which limits how much is resent after a broken connection.
-pub const PIECE_BYTES_MAX: usize = 16 << 20;
-
 /// Maximum number of concurrent uploads.
 const UPLOADS_MAX: usize = 16;
 

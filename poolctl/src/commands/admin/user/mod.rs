@@ -10,7 +10,7 @@ use crate::{
     batch,
     cells::timestamp,
     client::{call, new_meta},
-    commands::admin::upgrade::{LEVEL_OF_0_3, require_level},
+    commands::admin::upgrade::require_level,
     config::{Config, NewFile},
     failure::{Exit, Failure},
     output::Object,
@@ -20,6 +20,7 @@ use crate::{
 use clap::{Subcommand, ValueHint};
 use password::PasswordArguments;
 pub use password::{read as read_password, read_file as read_password_file};
+use proto::Feature;
 use proto::v1::{
     self, CreateUserRequest, DeleteUserRequest, ListUsersRequest, RenewRequest, RotateUserRequest,
     SetUserRoleRequest, UserCertificate, WhoAmIRequest, user_service_client::UserServiceClient,
@@ -110,7 +111,7 @@ pub async fn run(command: UserCommand, session: &mut Session) -> Result<(), Fail
                 CreateUserRequest { name, role: reference::word(role), selector, ..Default::default() };
             if let Some(path) = password_file {
                 request.password = read_password_file(&path).await?;
-                require_level(session, LEVEL_OF_0_3, "--password-file").await?;
+                require_level(session, Feature::Logins, "--password-file").await?;
             }
             create(request, out.as_deref(), session).await
         }

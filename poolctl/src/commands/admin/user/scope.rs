@@ -1,12 +1,13 @@
 //! The `--selector` option, which limits the role of a user or access token.
 
 use crate::{
-    commands::admin::upgrade::{LEVEL_OF_0_3, require_level},
+    commands::admin::upgrade::require_level,
     failure::Failure,
     reference::{self, AnyError},
     session::Session,
 };
 use clap::Args;
+use proto::Feature;
 use proto::labels::{format_pairs, parse_pairs};
 
 /// The objects that a role applies to.
@@ -26,7 +27,7 @@ impl Scope {
     /// Returns the selector, if any. Fails in a pool with older hosts, which would grant the role without the limit.
     pub async fn check(self, session: &Session) -> Result<Option<String>, Failure> {
         if self.selector.is_some() {
-            require_level(session, LEVEL_OF_0_3, "--selector").await?;
+            require_level(session, Feature::Labels, "--selector").await?;
         }
         Ok(self.selector)
     }

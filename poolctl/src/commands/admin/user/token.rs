@@ -5,7 +5,7 @@ use crate::{
     batch,
     cells::timestamp,
     client::{call, new_meta},
-    commands::admin::upgrade::{LEVEL_OF_0_3, require_level},
+    commands::admin::upgrade::require_level,
     config::{Config, NewFile},
     failure::{Exit, Failure},
     output::{Object, hint},
@@ -14,7 +14,7 @@ use crate::{
 };
 use clap::{Subcommand, ValueEnum, ValueHint};
 use proto::{
-    TokenId,
+    Feature, TokenId,
     v1::{
         self, AccessToken, CreateAccessTokenRequest, Grant, ListAccessTokensRequest,
         RevokeAccessTokenRequest, user_service_client::UserServiceClient,
@@ -93,7 +93,7 @@ pub async fn run(command: UserTokenCommand, session: &mut Session) -> Result<(),
                 selector,
             };
             if restricted {
-                require_level(session, LEVEL_OF_0_3, "--restricted").await?;
+                require_level(session, Feature::TokenOrigins, "--restricted").await?;
             }
             let made = call!(session.client, UserServiceClient, create_token, request).await?;
             match out.zip(file) {
@@ -122,7 +122,7 @@ pub async fn run(command: UserTokenCommand, session: &mut Session) -> Result<(),
         }
         UserTokenCommand::Revoke { ids, cascade } => {
             if cascade {
-                require_level(session, LEVEL_OF_0_3, "--cascade").await?;
+                require_level(session, Feature::TokenOrigins, "--cascade").await?;
             }
             let each = async |session: &mut Session, id: TokenId| {
                 revoke(RevokeAccessTokenRequest { meta: new_meta(), id: id.0, cascade }, session).await

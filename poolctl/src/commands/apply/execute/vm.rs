@@ -22,6 +22,7 @@ use crate::{
 };
 use proto::{
     TaskId,
+    defaults::{CONTAINER_MEMORY_DEFAULT, CONTAINER_VCPUS_DEFAULT},
     v1::{
         self, set_metadata_request::Object, template_service_client::TemplateServiceClient,
         vm_service_client::VmServiceClient as Vms,
@@ -98,8 +99,8 @@ pub async fn rehearse(step: &Step, current: &Current, client: &Client) -> Result
     let mut after = base.with(&manifest.settings);
     if after.has(IMAGE) {
         // The image's template, which has these defaults, may not exist yet.
-        after.set_if_absent("vcpus", 1.into());
-        after.set_if_absent("memory_bytes", (512 << 20).into());
+        after.set_if_absent("vcpus", CONTAINER_VCPUS_DEFAULT.into());
+        after.set_if_absent("memory_bytes", CONTAINER_MEMORY_DEFAULT.0.into());
     }
     for key in [
         "disks",

@@ -221,7 +221,7 @@ fn file(node: &Node) -> Result<Value, BadValue> {
     let mut file = record(node, FILE, json!({"path": null, "mode": container::MODE_DEFAULT}))?;
     if let Some(content) = file["content"].as_str() {
         if content.len() as u64 > container::CONTENT_BYTES_MAX {
-            return Err(bad(node, "a file has at most 64 KiB"));
+            return Err(bad(node, format!("a file has at most {} KiB", container::CONTENT_BYTES_MAX >> 10)));
         }
         file["sha256"] = container::sha256(content.as_bytes()).into();
     }

@@ -10,7 +10,10 @@ use crate::{
     },
     failure::Failure,
 };
-use proto::v1;
+use proto::{
+    settings::{Rule, TakesEffect},
+    v1,
+};
 use std::collections::BTreeSet;
 
 /// Sets the effects of a step's differences. Fails for a change that needs a VM to be stopped.
@@ -29,10 +32,10 @@ pub fn predict(
     };
     let Some(vm) = affected else { return Ok(()) };
     let (before, after) = (&step.current, &step.current.with(&manifest.settings));
+    let has_effect = |key: &str, effect| manifest.kind.rule(key).is_some_and(|rule| rule.effect == effect);
     let needs_stop = |key: &&str| match *key {
-        "cluster" | "bridge" | "vlan" | "uplink" => true,
         "subnet" | "gateway" => after.has("nat") || before.has("subnet") != after.has("subnet"),
-        _ => false,
+        _ => has_effect(key, TakesEffect::WhileStopped),
     };
     if let Some(key) = step.changed().into_iter().find(needs_stop) {
         let cause = format!("`{key}` can't change while vm {} is {}", vm.name, vm.state);
@@ -41,8 +44,7 @@ pub fn predict(
             .with_remedy("give the VM `power: stopped`"));
     }
     if step.kind == Kind::Network {
-        let by_dhcp =
-            step.fields.iter_mut().filter(|it| matches!(it.field, "subnet" | "gateway" | "dns" | "ipv6"));
+        let by_dhcp = step.fields.iter_mut().filter(|it| has_effect(it.field, TakesEffect::NextBoot));
         by_dhcp.for_each(|difference| difference.effect = Effect::Reboot);
         return Ok(());
     }
@@ -55,7 +57,7 @@ pub fn predict(
     step.pending.clone_from(&vm.pending);
     for Difference { field, effect, .. } in &mut step.fields {
         *effect = guest.effect(field);
-        let name = field.trim_start_matches("pc.").trim_end_matches(".ssh_keys");
+        let name = Kind::Vm.rule(field).map_or(*field, Rule::name);
         step.pending.retain(|other| other != name);
         let is_part_of_machine = field.starts_with("pc.") && vm.pc.is_none();
         step.pending.extend((*effect == Effect::Reboot && !is_part_of_machine).then(|| name.to_owned()));
@@ -84,16 +86,18 @@ impl Guest<'_> {
                 .filter(|it| new.contains(it))
                 .all(|it| model(running, key, it) == model(after, key, it))
         };
+        let effect = Kind::Vm.rule(key).map_or(TakesEffect::NextBoot, |rule| rule.effect);
         let is_immediate = match key {
-            "ha_priority" | "stop_timeout_s" | "freeze" | "disk_size_bytes" | "pc.firmware_volume" => true,
-            "ha" => after.text(key) == "none",
+            _ if effect == TakesEffect::Now => true,
+            _ if effect == TakesEffect::NowIfOff => after.text(key) == "none",
+            // Any other change is immediate if it restores what the guest runs with.
             "bus" => self.is_pending(key),
             "cpu_profile" => self.is_pending(key) && running.value(key) == after.value(key),
             "pc.disk_models" => keeps_models(running.names("disks"), after.names("disks")),
             "pc.nic_models" => keeps_models(running.macs(), after.macs()),
-            _ => METADATA.contains(&key) || running.value(key) == after.value(key),
+            _ => running.value(key) == after.value(key),
         };
-        match (is_immediate, self.can_hot_plug(key)) {
+        match (is_immediate, effect == TakesEffect::HotPlug && self.can_hot_plug(key)) {
             (true, _) => Effect::Now,
             (false, true) => Effect::HotPlug,
             (false, false) => Effect::Reboot,

@@ -3,19 +3,16 @@
 //! The pool checks each request again. These rules find the usual mistakes before the first change.
 
 use crate::{
-    commands::{
-        admin::upgrade::LEVEL_OF_0_3,
-        apply::{
-            current::Current,
-            manifest::Manifest,
-            schema::{Kind, short},
-            settings::{Settings, list_edits, show},
-            step::{Action, Step},
-        },
+    commands::apply::{
+        current::Current,
+        manifest::Manifest,
+        schema::{Kind, short},
+        settings::{Settings, list_edits, show},
+        step::{Action, Step},
     },
     failure::{Exit, Failure},
 };
-use proto::{ByteCount, Ipv4Range, Ipv4Subnet, labels::Labels, limits::VOLUME_BYTES_MIN};
+use proto::{ByteCount, Feature, Ipv4Range, Ipv4Subnet, labels::Labels, limits::VOLUME_BYTES_MIN};
 use serde_json::json;
 use std::collections::BTreeSet;
 
@@ -43,25 +40,27 @@ pub fn scope(manifest: &mut Manifest, scope: &Labels) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Refuses the settings that a host of release 0.2 would drop without an error.
+/// Refuses the settings that a host of an older release would drop without an error.
 pub fn feature_level(manifest: &Manifest, step: &Step, level: u32) -> Result<(), Failure> {
     let (wanted, is_new) = (&manifest.settings, step.action == Action::Create);
-    let is_newer = |key: &&str| match *key {
-        "labels" | "description" | "protected" | "cpu_level" | "open" => true,
-        "machine" => wanted.text(key) == "q35",
-        "disk_size_bytes" => is_new && !wanted.has("template"),
-        "seed.ssh_keys" => !is_new,
-        // A NIC that is removed and appended again would lose its addresses.
-        "nics" => list_edits(&step.current.nics(), &wanted.nics())
+    // A NIC that is removed and appended again would lose its addresses.
+    let moves_nic = || {
+        list_edits(&step.current.nics(), &wanted.nics())
             .1
             .iter()
-            .any(|it| step.current.macs().contains(&it.mac)),
-        _ => manifest.kind == Kind::BackupPlan || key.starts_with("container."),
+            .any(|it| step.current.macs().contains(&it.mac))
     };
-    let Some(key) = step.changed().into_iter().find(is_newer).filter(|_| level < LEVEL_OF_0_3) else {
-        return Ok(());
+    let feature = |key: &str| match key {
+        _ if manifest.kind == Kind::BackupPlan => Feature::Backups,
+        "machine" if wanted.text(key) != "q35" => Feature::Base,
+        "disk_size_bytes" if is_new && !wanted.has("template") => Feature::Q35,
+        "seed.ssh_keys" if !is_new => Feature::GuestSettings,
+        "nics" if moves_nic() => Feature::GuestSettings,
+        _ => manifest.kind.rule(key).map_or(Feature::Base, |rule| rule.feature),
     };
-    let cause = format!("`{key}` needs feature level {LEVEL_OF_0_3}, but the pool is at level {level}");
+    let mut levels = step.changed().into_iter().map(|key| (key, feature(key).level()));
+    let Some((key, needed)) = levels.find(|(_, needed)| level < *needed) else { return Ok(()) };
+    let cause = format!("`{key}` needs feature level {needed}, but the pool is at level {level}");
     Err(manifest
         .blocked(key, "LEVEL_TOO_LOW", cause)
         .with_remedy("upgrade all hosts; `poolctl upgrade status` shows their versions"))

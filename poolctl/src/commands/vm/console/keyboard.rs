@@ -10,15 +10,13 @@ use crate::{
     failure::Failure,
     output::{raw_terminal::RawTerminal, warning},
 };
+use proto::limits::api::TYPED_BYTES_MAX;
 use proto::v1::{ConsoleTypeRequest, console_service_client::ConsoleServiceClient};
 use std::{
     io::{self, IsTerminal as _, Read as _},
     time::Duration,
 };
 use tokio::sync::mpsc;
-
-/// Size of one read from standard input, equal to the pool's limit for one request.
-const PIECE_BYTES: usize = 4 << 10;
 
 /// Number of reads from standard input that are buffered. A larger paste gets backpressure from the guest.
 const PIECES_AHEAD: usize = 4;
@@ -50,7 +48,7 @@ impl Keyboard {
         let (sender, pieces) = mpsc::channel(PIECES_AHEAD);
         // Use a detached thread: a terminal read can't be cancelled and must not block the program's exit.
         std::thread::spawn(move || {
-            let mut buffer = vec![0; PIECE_BYTES];
+            let mut buffer = vec![0; TYPED_BYTES_MAX];
             loop {
                 let piece = io::stdin().read(&mut buffer).map(|count| buffer[..count].to_vec());
                 let is_last = !matches!(&piece, Ok(piece) if !piece.is_empty());

@@ -10,6 +10,7 @@ use pool_state::PoolState;
 use poold_core::{auth::require_user, clock::milliseconds, context::NodeContext, status};
 use poold_host::check::{Grade, Topic};
 use poold_host::images::ImageStore;
+use proto::limits::api::{CHECK_S_MAX, CHECK_S_MIN};
 use proto::v1::{CheckHostRequest, HostCheck, check_host_request, check_service_server::CheckService};
 use std::ops::RangeInclusive;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -20,7 +21,7 @@ use tonic::{Code, Request, Response, Status};
 
 /// Default time budget for the tests of a check; with the cleanup, the total stays under a minute.
 const WITHIN_DEFAULT: Duration = Duration::from_secs(50);
-const WITHIN: RangeInclusive<Duration> = Duration::from_secs(5)..=Duration::from_secs(3600);
+const WITHIN: RangeInclusive<Duration> = Duration::from_secs(CHECK_S_MIN)..=Duration::from_secs(CHECK_S_MAX);
 
 /// A host check waits for its cleanup for `1 / CLEANUP_DIVISOR` of its time budget, but at least `CLEANUP_TIME_MIN`.
 const CLEANUP_DIVISOR: u32 = 10;

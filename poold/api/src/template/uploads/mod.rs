@@ -20,10 +20,10 @@ use poold_core::scope;
 use poold_core::status::{detailed, found};
 use poold_host::images::ImageStore;
 use poold_host::transfers::{
-    CompleteUpload, DownloadEvent, Downloads, Imported, PIECE_BYTES_MAX, UploadError, Uploads,
-    VolumeTransfers, new_template,
+    CompleteUpload, DownloadEvent, Downloads, Imported, UploadError, Uploads, VolumeTransfers, new_template,
 };
 use proto::labels::format_pairs;
+use proto::limits::api::UPLOAD_CHUNK_BYTES_MAX;
 use proto::limits::{CHUNK_BYTES, volume_bytes};
 use proto::v1::{
     self, ImportAppliancePart, ImportApplianceRequest, ImportUploadPart, ImportUploadRequest,
@@ -136,11 +136,15 @@ impl UploadEndpoint {
             return Err(refused(&id, &UploadError::Size { size: 0 }));
         };
         let _place = self.slots.acquire_owned().await.map_err(|error| Status::internal(error.to_string()))?;
-        let piece =
-            tokio::time::timeout(PIECE_TIMEOUT, Limited::new(request.into_body(), PIECE_BYTES_MAX).collect());
+        let piece = tokio::time::timeout(
+            PIECE_TIMEOUT,
+            Limited::new(request.into_body(), UPLOAD_CHUNK_BYTES_MAX).collect(),
+        );
         let piece = piece.await.map_err(|_| Status::deadline_exceeded("the chunk upload timed out"))?;
         let piece = piece.map_err(|error| match error.is::<LengthLimitError>() {
-            true => Status::invalid_argument(format!("a chunk can have at most {PIECE_BYTES_MAX} bytes")),
+            true => {
+                Status::invalid_argument(format!("a chunk can have at most {UPLOAD_CHUNK_BYTES_MAX} bytes"))
+            }
             false => Status::aborted("the transfer of the chunk was interrupted"),
         })?;
         let (piece, to) = (piece.to_bytes(), stored_id(&id));
