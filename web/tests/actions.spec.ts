@@ -1,5 +1,6 @@
 import { afterAll, beforeAll, describe, expect, test, vi } from "vitest";
 import { access } from "./actions/access.ts";
+import { appliances } from "./actions/appliances.ts";
 import { backups } from "./actions/backups.ts";
 import { failures, hosts } from "./actions/hosts.ts";
 import { monitoring } from "./actions/monitoring.ts";
@@ -45,6 +46,7 @@ describe.runIf(CONTROL)("against real daemons", () => {
   backups();
   vms();
   q35();
+  appliances();
   access();
   failures();
 

@@ -3,10 +3,8 @@ import type { Page } from "playwright-core";
 import { expect } from "vitest";
 import { END, header, padded } from "../src/ova/tar.ts";
 import { VmdkStream } from "../src/ova/vmdk.ts";
-import { descriptor } from "../src/ova/write.ts";
+import { WITH_DISK } from "./descriptor.ts";
 import { goTo } from "./pool.ts";
-
-const MAC = "00:50:56:00:00:01";
 
 async function vmdk(): Promise<Buffer> {
   const parts: Uint8Array[] = [];
@@ -29,10 +27,7 @@ export const archive = (files: Record<string, Buffer>): Buffer =>
 
 /** Tests the import dialog against real hosts with an incomplete, a damaged and a valid appliance. */
 export async function importsAnAppliance(page: Page): Promise<void> {
-  const disks = [{ file: "a.vmdk", sizeBytes: 2n ** 22n }];
-  const nics = [{ network: "VM Network", mac: MAC }];
-  const text = descriptor({ name: "legacy", vcpus: 1, memoryBytes: 2n ** 26n, disks, nics });
-  const [ovf, disk] = [Buffer.from(`\ufeff${text}`, "utf16le"), await vmdk()];
+  const [ovf, disk] = [Buffer.from(`\ufeff${WITH_DISK}`, "utf16le"), await vmdk()];
   const manifest = (content: Buffer) =>
     Buffer.from(`SHA256(a.vmdk)= ${createHash("sha256").update(content).digest("hex")}\n`);
   await goTo(page, "/vms");

@@ -253,6 +253,10 @@ test("a VM is exported as an appliance and imported again", async context => {
   const dialog = page.getByRole("dialog");
   const file = await catchFile(page);
   await page.getByRole("button", { name: "Export" }).click();
+  const warning = dialog.getByText("Warning: the appliance has no MAC addresses");
+  await warning.waitFor();
+  await dialog.getByLabel("Keep MAC addresses").check();
+  await warning.waitFor({ state: "detached" });
   await dialog.getByRole("button", { name: "Save file" }).click();
   await dialog.waitFor({ state: "detached" });
   // Unwritten ranges read as zeros, as in a file.

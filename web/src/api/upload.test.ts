@@ -1,8 +1,9 @@
 import { expect, test } from "vitest";
 import { faultOf } from "./errors.ts";
-import { type Answer, discard, PIECE_BYTES, type Send, upload } from "./upload.ts";
+import { UPLOAD_CHUNK_BYTES_MAX } from "./gen/limits.ts";
+import { type Answer, discard, type Send, upload } from "./upload.ts";
 
-const FILE = new Blob([new Uint8Array(PIECE_BYTES + 10)]);
+const FILE = new Blob([new Uint8Array(UPLOAD_CHUNK_BYTES_MAX + 10)]);
 const go = (send: Send, tell: (done: number) => void = () => {}) =>
   upload(FILE, "disk-0001", tell, new AbortController().signal, send, 0);
 
@@ -22,10 +23,12 @@ function host(have: number, first: Answer[] = []) {
 }
 
 test("an upload is chunked and resumes at the host's offset", async () => {
-  const there = host(PIECE_BYTES);
+  const there = host(UPLOAD_CHUNK_BYTES_MAX);
   const told: number[] = [];
   await go(there.send, done => told.push(done));
-  expect(there.asked).toEqual([0, PIECE_BYTES].map(at => `/upload/disk-0001?size=${FILE.size}&offset=${at}`));
+  expect(there.asked).toEqual(
+    [0, UPLOAD_CHUNK_BYTES_MAX].map(at => `/upload/disk-0001?size=${FILE.size}&offset=${at}`),
+  );
   expect(there.have()).toBe(FILE.size);
   expect(told.at(-1)).toBe(FILE.size);
 });

@@ -1,9 +1,7 @@
 import { Code, ConnectError } from "@connectrpc/connect";
 import { BINDING, binding } from "./binding.ts";
+import { UPLOAD_CHUNK_BYTES_MAX } from "./gen/limits.ts";
 import { ErrorDetailSchema } from "./gen/pool/v1/common_pb.ts";
-
-/** Size of an upload chunk, which is the largest that a host accepts. */
-export const PIECE_BYTES = 16 * 1024 * 1024;
 
 /** Maximum number of attempts without progress. */
 const ATTEMPTS_MAX = 5;
@@ -53,7 +51,12 @@ export async function upload(
   while (offset < file.size) {
     const from = offset;
     const path = `/upload/${id}?size=${file.size}&offset=${from}`;
-    const answer = await send(path, file.slice(from, from + PIECE_BYTES), sent => tell(from + sent), signal);
+    const answer = await send(
+      path,
+      file.slice(from, from + UPLOAD_CHUNK_BYTES_MAX),
+      sent => tell(from + sent),
+      signal,
+    );
     signal.throwIfAborted();
     if (answer.offset !== undefined && answer.offset !== from) {
       offset = answer.offset;

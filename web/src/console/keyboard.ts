@@ -1,5 +1,5 @@
-/** Maximum input size of one request. */
-const PIECE_BYTES = 4096;
+import { TYPED_BYTES_MAX } from "../api/gen/limits.ts";
+
 /** Delay before resending bytes that did not fit into the guest's serial buffer. */
 const FULL_PAUSE_MS = 50;
 /** Delay before retrying an unanswered request. The offset makes the retry idempotent. */
@@ -55,7 +55,7 @@ export class Keyboard {
   }
 
   async #next(): Promise<void> {
-    const data = this.#waiting.slice(0, PIECE_BYTES);
+    const data = this.#waiting.slice(0, TYPED_BYTES_MAX);
     let next: bigint;
     try {
       next = await this.#send({ session: this.#session, offset: this.#offset, data });

@@ -1,5 +1,6 @@
-import { create } from "@bufbuild/protobuf";
+import { create, isFieldSet } from "@bufbuild/protobuf";
 import type { ServiceImpl } from "@connectrpc/connect";
+import { HA_PRIORITY_DEFAULT, MEMORY_GROWTH_MAX, VM_REVERT_KEEP_MS, VM_RULES } from "../api/gen/limits.ts";
 import {
   type Vm,
   VmGuestSchema,
@@ -12,7 +13,9 @@ import { BOOT_MS, boot, verdicts } from "./placement.ts";
 import { missing, refuse } from "./refuse.ts";
 import type { World } from "./world.ts";
 
-const WEEK_MS = 7 * 24 * 3_600_000;
+const AT_NEXT_BOOT = VmSpecSchema.fields.filter(field =>
+  Object.entries(VM_RULES).some(([key, rule]) => key === field.name && rule.effect === "NextBoot"),
+);
 
 /** Serves the VM lifecycle calls: settings, snapshots, clones, suspend and resume. */
 export function serveLifecycle(world: World): Partial<ServiceImpl<typeof VmService>> {
@@ -39,7 +42,7 @@ export function serveLifecycle(world: World): Partial<ServiceImpl<typeof VmServi
       const spec = create(VmSpecSchema, {
         vcpus,
         memoryBytes,
-        memoryMaxBytes: 4n * memoryBytes,
+        memoryMaxBytes: BigInt(MEMORY_GROWTH_MAX) * memoryBytes,
         bus: old.has(vm.id) ? "mmio" : "pci",
         ha,
         haPriority,
@@ -61,7 +64,7 @@ export function serveLifecycle(world: World): Partial<ServiceImpl<typeof VmServi
       const others = [...world.vms.all.values()].flatMap(vm => vm.nics.map(nic => nic.mac));
       const own = (mac = "") => (others.includes(mac) ? "" : mac);
       const nics = nets.map((network, at) => ({ network, mac: own(macs[at]) || `0a:00:00:00:98:0${at}` }));
-      const settings = { vcpus, memoryBytes, ha: "restart", haPriority: 100, nics, disks };
+      const settings = { vcpus, memoryBytes, ha: "restart", haPriority: HA_PRIORITY_DEFAULT, nics, disks };
       const vm = world.addVm({ ...settings, name, state: "stopped" });
       if (!spec) old.add(vm.id);
       return vm;
@@ -78,7 +81,9 @@ export function serveLifecycle(world: World): Partial<ServiceImpl<typeof VmServi
       // Added disks are hot-plugged immediately. The guest releases removed disks only when forced.
       const used = row.host && !force ? row.disks.filter(disk => !disks.includes(disk)) : [];
       wanted.set(row.id, disks);
-      const pending = spec?.vcpus || row.pending.includes("vcpus") ? ["vcpus"] : [];
+      const pending = AT_NEXT_BOOT.filter(
+        field => (spec && isFieldSet(spec, field)) || row.pending.includes(field.name),
+      ).map(field => field.name);
       if (used.length > 0) pending.push("disks");
       world.say("vm.changed", `vm ${row.name}`, "changed by ann");
       return world.vms.put({
@@ -89,6 +94,19 @@ export function serveLifecycle(world: World): Partial<ServiceImpl<typeof VmServi
         haPriority: spec?.haPriority ?? row.haPriority,
         pending: row.host ? pending : [],
       });
+    },
+    // Only a host writes real descriptors, and the tests with real hosts check them.
+    describeAppliance: ({ vm: source, keepMacs }) => {
+      const [name = "", snapshot = ""] = source.split("@");
+      const disks = found(name).disks.map((volume, at) => {
+        const { sizeBytes } = world.volume(volume) ?? missing("volume", volume);
+        return { file: `${name}-disk${at + 1}.vmdk`, volume, snapshot, sizeBytes };
+      });
+      return {
+        ovf: "<Envelope/>",
+        disks,
+        warnings: keepMacs ? [] : ["warning: the appliance has no MAC addresses"],
+      };
     },
     changeGuest: ({ vm }) => found(vm),
     cloneVm: ({ vm, name }) => {
@@ -115,7 +133,7 @@ export function serveLifecycle(world: World): Partial<ServiceImpl<typeof VmServi
       const to = one(snapshot);
       const vm = found(to.vm);
       if (vm.host) refuse("VM_NOT_STOPPED", `vm ${vm.name}`, `vm ${vm.name} is not stopped`, "stop it first");
-      keep(vm, `before-revert-${world.revision}`, { deleteMs: BigInt(Date.now() + WEEK_MS) });
+      keep(vm, `before-revert-${world.revision}`, { deleteMs: BigInt(Date.now() + VM_REVERT_KEEP_MS) });
       const task = world.addTask("vm.revert", `vm ${vm.name}`);
       if (to.memory) world.vms.put({ ...vm, state: "suspended" });
       setTimeout(() => world.endTask(task), 500);

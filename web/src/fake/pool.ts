@@ -1,4 +1,5 @@
 import { Code, type ConnectRouter } from "@connectrpc/connect";
+import { POOL_RULES } from "../api/gen/limits.ts";
 import { PoolService } from "../api/gen/pool/v1/pool_pb.ts";
 import { span } from "../ui/format.ts";
 import { migrate } from "./migration.ts";
@@ -7,9 +8,6 @@ import { refuse } from "./refuse.ts";
 import type { Scene } from "./sample.ts";
 import type { World } from "./world.ts";
 
-const DAY_MS = 86_400_000n;
-/** Lost-found retention ranges from one day to ten years. */
-const KEEP_MS_MAX = 3653n * DAY_MS;
 /** Delay between the certificate renewals of hosts during a CA rotation. */
 const RENEW_MS = 200;
 
@@ -67,8 +65,9 @@ export function servePool(router: ConnectRouter, world: World, scene: Scene): vo
     set: change => {
       const { pool } = world;
       const keepMs = change.unclaimedKeepMs ?? pool.unclaimedKeepMs;
-      if (keepMs !== 0n && (keepMs < DAY_MS || keepMs > KEEP_MS_MAX)) {
-        const range = `${span(DAY_MS)} to ${span(KEEP_MS_MAX)}`;
+      const { min, max } = POOL_RULES.unclaimed_keep_ms;
+      if (keepMs !== 0n && (keepMs < min || keepMs > max)) {
+        const range = `${span(min)} to ${span(max)}`;
         const message = `unclaimed-keep ${span(keepMs)} is out of range (${range})`;
         refuse("OUT_OF_RANGE", "", message, `choose a value from ${range}`, Code.InvalidArgument);
       }

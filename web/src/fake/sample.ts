@@ -1,4 +1,5 @@
 import type { MessageInitShape } from "@bufbuild/protobuf";
+import { HA_PRIORITY_DEFAULT } from "../api/gen/limits.ts";
 import type { HostSchema } from "../api/gen/pool/v1/pool_pb.ts";
 import { HOSTILE, HOSTILE_OUTPUT, SAMPLE } from "./names.ts";
 import { GIB, type World } from "./world.ts";
@@ -62,7 +63,7 @@ function vm(
       memoryBytes: size(gib),
       disks: [disk],
       ha: "restart",
-      haPriority: 100,
+      haPriority: HA_PRIORITY_DEFAULT,
       nics: [
         {
           network: "lan",

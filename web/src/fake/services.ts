@@ -1,4 +1,5 @@
 import { Code, type ConnectRouter } from "@connectrpc/connect";
+import { MOVES_OUT_MAX } from "../api/gen/limits.ts";
 import { FiguresService } from "../api/gen/pool/v1/figures_pb.ts";
 import { LiveService } from "../api/gen/pool/v1/live_pb.ts";
 import { NetworkService } from "../api/gen/pool/v1/network_pb.ts";
@@ -197,7 +198,7 @@ function serveHosts(router: ConnectRouter, world: World): void {
         const left = onHost(host).filter(vm => !staying.some(each => each.vm === vm.name));
         const running = left.filter(vm => vm.state === "migrating").length;
         const next = left.find(vm => vm.state === "running");
-        if (next && running < 2) migrate(world, next, target(host, left.length));
+        if (next && running < MOVES_OUT_MAX) migrate(world, next, target(host, left.length));
         if (left.length > 0) return;
         clearInterval(timer);
         duty(host, staying.length === 0 ? "maintenance" : "cordoned");

@@ -1,4 +1,5 @@
 import type { ConnectRouter } from "@connectrpc/connect";
+import { HA_PRIORITY_DEFAULT } from "../api/gen/limits.ts";
 import { ConsoleService, MigrationService, type Vm, VmService } from "../api/gen/pool/v1/pool_pb.ts";
 import { TemplateService } from "../api/gen/pool/v1/template_pb.ts";
 import { serveLifecycle } from "./lifecycle.ts";
@@ -216,7 +217,7 @@ export function serveVms(router: ConnectRouter, world: World): void {
         vcpus: spec?.vcpus ?? 2,
         memoryBytes,
         ha: "restart",
-        haPriority: 100,
+        haPriority: HA_PRIORITY_DEFAULT,
         nics,
         disks,
       });

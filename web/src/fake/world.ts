@@ -1,4 +1,12 @@
 import { create, type MessageInitShape } from "@bufbuild/protobuf";
+import {
+  BALANCE_THRESHOLD_PERCENT,
+  CPU_OVERCOMMIT,
+  REPLICAS_DEFAULT,
+  SCRUB_BYTES_PER_S,
+  SCRUB_INTERVAL_MS,
+  UNCLAIMED_KEEP_MS,
+} from "../api/gen/limits.ts";
 import { type Alert, AlertSchema } from "../api/gen/pool/v1/alert_pb.ts";
 import { type Event, EventSchema, type Task, TaskSchema } from "../api/gen/pool/v1/common_pb.ts";
 import { type LiveUpdate, LiveUpdateSchema } from "../api/gen/pool/v1/live_pb.ts";
@@ -65,16 +73,16 @@ export class World {
     name: "lab",
     leader: "h1",
     voters: ["h1", "h2", "h3"],
-    replicasDefault: 3,
-    balanceThresholdPercent: 20,
-    cpuOvercommit: 4,
+    replicasDefault: REPLICAS_DEFAULT,
+    balanceThresholdPercent: BALANCE_THRESHOLD_PERCENT,
+    cpuOvercommit: CPU_OVERCOMMIT,
     featureLevel: 5,
     cpuProfile: "host-common",
     caFingerprint: "5f3a1c99047e",
     caEndsMs: BigInt(Date.now() + 3000 * DAY_MS),
-    scrubIntervalMs: 604_800_000n,
-    scrubBytesPerS: 64n << 20n,
-    unclaimedKeepMs: 2_419_200_000n,
+    scrubIntervalMs: BigInt(SCRUB_INTERVAL_MS),
+    scrubBytesPerS: BigInt(SCRUB_BYTES_PER_S),
+    unclaimedKeepMs: BigInt(UNCLAIMED_KEEP_MS),
     nbdListen: "any",
   });
   readonly hosts = new Kind<Host>();

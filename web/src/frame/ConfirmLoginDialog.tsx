@@ -1,6 +1,7 @@
 import { useEffect, useState } from "react";
 import { FormDialog } from "../actions/FormDialog.tsx";
 import { client } from "../api/client.ts";
+import { CONFIRMATION_MS } from "../api/gen/limits.ts";
 import { ConfirmationService } from "../api/gen/pool/v1/login_pb.ts";
 import { CONFIRM_PATH, CONFIRMED_CHANNEL } from "../api/oidc.ts";
 import { useUser } from "../live/session.ts";
@@ -8,7 +9,7 @@ import { Dialog } from "../ui/Dialog.tsx";
 import { TextField } from "../ui/Form.tsx";
 
 const TITLE = "Confirm your login";
-const REASON = "This action grants lasting access. A confirmation is valid for 5 minutes.";
+const REASON = `This action grants lasting access. A confirmation is valid for ${CONFIRMATION_MS / 60_000} minutes.`;
 
 interface Properties {
   onEnd: (isConfirmed: boolean) => void;

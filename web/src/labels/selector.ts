@@ -1,10 +1,10 @@
+import { LABELS_MAX, WORD_BYTES_MAX } from "../api/gen/limits.ts";
+
 /** Labels and selectors, with the grammar of `common/types/src/labels`. */
 
 export type Labels = Readonly<Record<string, string>>;
 
-/** Maximum number of labels on an object, of terms in a selector, and of values in a term. */
-const LABELS_MAX = 32;
-const WORD = /^[a-z\d]([\w.-]{0,61}[a-z\d])?$/i;
+const WORD = new RegExp(`^[a-z\\d]([\\w.-]{0,${WORD_BYTES_MAX - 2}}[a-z\\d])?$`, "i");
 
 export const isKey = (key: string): boolean => key.split("/").every((part, at) => at < 2 && WORD.test(part));
 const isValue = (value: string): boolean => value === "" || WORD.test(value);
@@ -49,7 +49,7 @@ export function pairsError(text: string): string {
   for (const pair of splitPairs(text)) {
     const [key = "", value = ""] = pair;
     if (pair.length !== 2 || !isKey(key) || !isValue(value))
-      return `“${pair.join("=")}” is not a label: write KEY=VALUE, each with up to 63 letters and digits, and “-”, “_” or “.” between them`;
+      return `“${pair.join("=")}” is not a label: write KEY=VALUE, each with up to ${WORD_BYTES_MAX} letters and digits, and “-”, “_” or “.” between them`;
     if (keys.has(key)) return `The label “${key}” is given twice: keep one value`;
     keys.add(key);
   }

@@ -3,7 +3,6 @@ import { expect, test } from "vitest";
 import { CLUSTER_BYTES, Qcow2 } from "./qcow2.ts";
 import { type Bytes, END, header, padded } from "./tar.ts";
 import { GRAIN_BYTES, VmdkStream } from "./vmdk.ts";
-import { descriptor } from "./write.ts";
 
 const encoded = (text: string): Bytes => new Uint8Array(new TextEncoder().encode(text));
 
@@ -96,32 +95,4 @@ test("a disk is found again in a qcow2 image, and zeros take no place", async ()
   const counts = number(number(48));
   expect([8, 9].map(cluster => view.getUint16(counts + 2 * cluster))).toEqual([1, 0]);
   await expect(disk.add(0, encoded("late"))).rejects.toThrow("wrong place");
-});
-
-test("a descriptor names disks and networks, and no name in it is markup", () => {
-  const disks = [{ file: "web-disk1.vmdk", sizeBytes: 4096n }];
-  const text = descriptor({
-    name: "<b>&\u0007",
-    vcpus: 2,
-    memoryBytes: 2n ** 30n,
-    disks,
-    nics: [
-      { network: "lan", mac: "" },
-      { network: "lan", mac: "0a:00:00:00:00:07" },
-    ],
-  });
-  expect(text).toContain("<Name>&lt;b&gt;&amp;</Name>");
-  expect(text).toContain('ovf:capacity="4096" ovf:capacityAllocationUnits="byte * 2^0"');
-  const subtypes = [...text.matchAll(/<rasd:ResourceSubType>(\w+)/g)].map(match => match[1]);
-  expect(subtypes).toEqual(["PIIX4", "VmxNet3", "VmxNet3"]);
-  expect(text.match(/<rasd:Address>0a:00:00:00:00:07</g)).toHaveLength(1);
-  expect(text).toContain("<rasd:VirtualQuantity>1024</rasd:VirtualQuantity>");
-  expect(text.match(/<Network /g)).toHaveLength(1);
-});
-
-test("no disk is at the SCSI unit of the controller", () => {
-  const disks = Array.from({ length: 16 }, (_, at) => ({ file: `${at}.vmdk`, sizeBytes: 4096n }));
-  const text = descriptor({ name: "web", vcpus: 1, memoryBytes: 2n ** 30n, disks, nics: [] });
-  const units = [...text.matchAll(/<rasd:AddressOnParent>(\d+)/g)].map(match => Number(match[1]));
-  expect(units).toEqual([0, 1, 0, 1, 2, 3, 4, 5, 6, 8, 9, 10, 11, 12, 13, 14]);
 });

@@ -25,7 +25,7 @@ import {
   VmService,
 } from "../../src/api/gen/pool/v1/pool_pb.ts";
 import { pack } from "../../src/ova/pack.ts";
-import { descriptor } from "../../src/ova/write.ts";
+import { WITHOUT_DISK } from "../descriptor.ts";
 import {
   answer,
   counted,
@@ -72,23 +72,21 @@ export function vms(): void {
   });
 
   test("a VM of an .ovf file with a manifest keeps its hardware address", async () => {
-    const nics = [{ network: "VM Network", mac: "00:50:56:00:00:01" }];
-    const text = descriptor({ name: "legacy", vcpus: 1, memoryBytes: 2n ** 26n, disks: [], nics });
     const withManifest = (content: string) =>
       open(
         pack([
           new File([`SHA256(a.ovf)= ${createHash("sha256").update(content).digest("hex")}\n`], "a.mf"),
-          new File([text], "a.ovf"),
+          new File([WITHOUT_DISK], "a.ovf"),
         ]),
       );
-    const found = await withManifest(text);
+    const found = await withManifest(WITHOUT_DISK);
     const choices = { name: "", networks: new Map([["VM Network", "inner"]]) };
     const damaged = withManifest("other").then(it =>
       importAppliance(it, choices, "admin", ignore, NO_SIGNAL),
     );
     await expect(damaged).rejects.toThrow(/manifest|checksum/);
     expect((await importAppliance(found, choices, "admin", ignore, NO_SIGNAL)).problems).toEqual([]);
-    expect((await until(vm("legacy"))).nics).toMatchObject([{ network: "inner", mac: nics[0]?.mac }]);
+    expect((await until(vm("legacy"))).nics).toMatchObject([{ network: "inner", mac: "00:50:56:00:00:01" }]);
     await press(Vm.remove, vm("legacy"));
   });
 

@@ -1,8 +1,10 @@
 import { client } from "../../api/client.ts";
+import { POOL_RULES } from "../../api/gen/limits.ts";
 import { type Pool, PoolService } from "../../api/gen/pool/v1/pool_pb.ts";
 import { parseRate, parseSpan, rate, span } from "../../ui/format.ts";
 import type { ActionResult, Meta } from "../action.ts";
-import { isWhole, mib } from "../vm/settings.ts";
+import { enterWhole, isWhole } from "../range.ts";
+import { mib } from "../vm/settings.ts";
 
 /** Form values of the pool settings. */
 export interface Draft {
@@ -26,9 +28,6 @@ export interface Draft {
 }
 
 const NEVER = "never";
-const REPLICAS_MAX = 5;
-const OVERCOMMIT_MAX = 64;
-const THRESHOLD_MIN = 10;
 
 const timeText = (ms: number | bigint): string => (Number(ms) === 0 ? NEVER : span(ms));
 const timeOf = (text: string): number | undefined => (text.trim() === NEVER ? 0 : parseSpan(text));
@@ -52,10 +51,10 @@ export function fieldErrorsOf(changes: Partial<Draft>): Partial<Draft> {
   const fieldErrors: Partial<Draft> = {};
   const time = "Enter a duration, such as 7d or 12h, or “never”";
   if (name === "") fieldErrors.name = "Enter a name";
-  if (replicas !== undefined && !isWhole(replicas, 1, REPLICAS_MAX))
-    fieldErrors.replicas = `Enter a whole number from 1 to ${REPLICAS_MAX}`;
-  if (overcommit !== undefined && !isWhole(overcommit, 1, OVERCOMMIT_MAX))
-    fieldErrors.overcommit = `Enter a whole number from 1 to ${OVERCOMMIT_MAX}`;
+  if (replicas !== undefined && !isWhole(replicas, POOL_RULES.replicas_default))
+    fieldErrors.replicas = enterWhole(POOL_RULES.replicas_default);
+  if (overcommit !== undefined && !isWhole(overcommit, POOL_RULES.cpu_overcommit))
+    fieldErrors.overcommit = enterWhole(POOL_RULES.cpu_overcommit);
   if (scrubInterval !== undefined && timeOf(scrubInterval) === undefined) fieldErrors.scrubInterval = time;
   if (scrubRate !== undefined && !parseRate(scrubRate))
     fieldErrors.scrubRate = "Enter a rate, such as 64 MiB/s";
@@ -65,8 +64,8 @@ export function fieldErrorsOf(changes: Partial<Draft>): Partial<Draft> {
   const { balanceInterval, balanceThreshold } = changes;
   if (balanceInterval !== undefined && timeOf(balanceInterval) === undefined)
     fieldErrors.balanceInterval = time;
-  if (balanceThreshold !== undefined && !isWhole(balanceThreshold, THRESHOLD_MIN, 100))
-    fieldErrors.balanceThreshold = `Enter a whole number from ${THRESHOLD_MIN} to 100`;
+  if (balanceThreshold !== undefined && !isWhole(balanceThreshold, POOL_RULES.balance_threshold_percent))
+    fieldErrors.balanceThreshold = enterWhole(POOL_RULES.balance_threshold_percent);
   return fieldErrors;
 }
 

@@ -10,8 +10,6 @@ import { saveCertificate } from "./configuration.ts";
 /** Name of the file that holds a user's key and certificate. */
 const fileOf = (name: string): string => `${name || "NAME"}.toml`;
 
-export const PASSWORD_MIN = 10;
-
 /** A role, and the labels that it is limited to. */
 export interface Rights {
   role: string;

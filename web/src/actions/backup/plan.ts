@@ -10,7 +10,7 @@ import { selectorError } from "../../labels/selector.ts";
 import { parseSpan, span, words } from "../../ui/format.ts";
 import { option } from "../../ui/shell.ts";
 import type { Action, ActionResult, Meta } from "../action.ts";
-import { isWhole } from "../vm/settings.ts";
+import { isWhole } from "../range.ts";
 import { started } from "./repository.ts";
 
 export const PERIODS = ["last", "hourly", "daily", "weekly", "monthly", "yearly"] as const;
@@ -63,7 +63,8 @@ export function fieldErrorsOf(draft: Draft): Partial<Draft> {
     if (!draft.days) fieldErrors.days = "Select at least one day";
   } else if (!parseSpan(draft.every)) fieldErrors.every = "Enter an interval, such as 6h";
   for (const period of PERIODS)
-    if (draft[period] && !isWhole(draft[period], 0, KEEP_MAX)) fieldErrors[period] = "Enter a number";
+    if (draft[period] && !isWhole(draft[period], { min: 0, max: KEEP_MAX }))
+      fieldErrors[period] = "Enter a number";
   return fieldErrors;
 }
 

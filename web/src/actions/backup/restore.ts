@@ -1,4 +1,5 @@
 import { client } from "../../api/client.ts";
+import { NAME_BYTES_MAX } from "../../api/gen/limits.ts";
 import { type Backup, BackupService } from "../../api/gen/pool/v1/backup_pb.ts";
 import type { Meta } from "../action.ts";
 import { backupCommand, refOf } from "./repository.ts";
@@ -12,15 +13,12 @@ export interface RestoreOptions {
   networks: Record<string, string>;
 }
 
-/** The pool's limit for names. */
-const NAME_LENGTH_MAX = 63;
-
 /** Returns the original name if it is free, or else a variant such as `web-restored-2`. */
 export function freeName(original: string, taken: ReadonlyMap<string, unknown>): string {
   let name = original;
   for (let number = 1; taken.has(name); number++) {
     const suffix = number === 1 ? "-restored" : `-restored-${number}`;
-    name = original.slice(0, NAME_LENGTH_MAX - suffix.length) + suffix;
+    name = original.slice(0, NAME_BYTES_MAX - suffix.length) + suffix;
   }
   return name;
 }

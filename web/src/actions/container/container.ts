@@ -1,12 +1,13 @@
 import { Code, ConnectError } from "@connectrpc/connect";
 import { client } from "../../api/client.ts";
+import { CONTAINER_KEEP_MS } from "../../api/gen/limits.ts";
 import { ContainerService } from "../../api/gen/pool/v1/container_pb.ts";
 import type { ContainerSpec } from "../../api/gen/pool/v1/container_spec_pb.ts";
 import { VmService } from "../../api/gen/pool/v1/pool_pb.ts";
 import { TemplateService } from "../../api/gen/pool/v1/template_pb.ts";
 import type { Vm } from "../../api/model.ts";
 import { after, completed } from "../../api/task.ts";
-import { parseBytes } from "../../ui/format.ts";
+import { duration, parseBytes } from "../../ui/format.ts";
 import { option } from "../../ui/shell.ts";
 import { type Action, type ActionResult, type Meta, step } from "../action.ts";
 import { metadataOf } from "../metadata/metadata.ts";
@@ -85,7 +86,8 @@ export const undo: Action<Vm> = {
   name: "Undo update",
   call: "ContainerService/Update",
   role: "operator",
-  disabledReason: vm => (vm.undoUntilMs ? "" : "There is no update of the last 7 days to undo"),
+  disabledReason: vm =>
+    vm.undoUntilMs ? "" : `There is no update of the last ${duration(CONTAINER_KEEP_MS)} to undo`,
   confirm: vm => ({
     title: `Undo the last update of ${vm.name}?`,
     effects: [

@@ -3,8 +3,6 @@ import { type Secret, SecretService } from "../../api/gen/pool/v1/container_pb.t
 import { list } from "../../ui/format.ts";
 import type { Action, ActionResult, Meta } from "../action.ts";
 
-export const BYTES_MAX = 64 << 10;
-
 export interface NewSecret {
   name: string;
   content: Blob;

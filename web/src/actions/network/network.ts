@@ -1,10 +1,11 @@
 import { client } from "../../api/client.ts";
+import { NETWORK_RULES } from "../../api/gen/limits.ts";
 import { NetworkService } from "../../api/gen/pool/v1/network_pb.ts";
 import type { Network } from "../../api/model.ts";
 import { list, words } from "../../ui/format.ts";
 import { option } from "../../ui/shell.ts";
 import type { Action, ActionResult, Meta } from "../action.ts";
-import { isWhole } from "../vm/settings.ts";
+import { enterWhole, isWhole } from "../range.ts";
 
 export const remove: Action<Network> = {
   name: "Delete",
@@ -133,8 +134,6 @@ export const draftOf = (network: Network): Draft => ({
   open: network.kind === "nat" && !network.isolated ? ALL_OPEN : network.open.join(" "),
 });
 
-const VLAN_MAX = 4094;
-
 /** Returns validation errors by field. The server validates the other fields. */
 export function fieldErrorsOf(
   _: Partial<Draft>,
@@ -146,8 +145,8 @@ export function fieldErrorsOf(
     fieldErrors.bridge = "Enter a bridge that exists on every host, such as br0";
   if (kind === "vlan" && !uplink)
     fieldErrors.uplink = "Enter an interface that exists on every host, such as eth1";
-  if (kind === "vlan" && !isWhole(vlan, 1, VLAN_MAX))
-    fieldErrors.vlan = `Enter a whole number from 1 to ${VLAN_MAX}`;
+  if (kind === "vlan" && !isWhole(vlan, NETWORK_RULES.vlan))
+    fieldErrors.vlan = enterWhole(NETWORK_RULES.vlan);
   return fieldErrors;
 }
 

@@ -1,9 +1,11 @@
 import { client } from "../../api/client.ts";
 import { faultOf } from "../../api/errors.ts";
+import { GROUP_DELAY_S_DEFAULT, GROUP_RULES } from "../../api/gen/limits.ts";
 import { type Group, GroupService, VmService } from "../../api/gen/pool/v1/pool_pb.ts";
 import type { Task } from "../../api/model.ts";
 import { list, words } from "../../ui/format.ts";
 import type { Action, ActionResult, Meta } from "../action.ts";
+import { isWhole } from "../range.ts";
 import { changesOf } from "../useDraft.ts";
 
 export const RULES: Readonly<Record<string, string>> = {
@@ -13,10 +15,6 @@ export const RULES: Readonly<Record<string, string>> = {
   "not-on-hosts": "Host anti-affinity (never these hosts)",
   "in-order": "Start order",
 };
-
-/** Default start delay in seconds after a VM that has no guest agent. */
-const DELAY_S = 30;
-const DELAY_S_MAX = 120;
 
 export const isAboutHosts = (rule: string): boolean => rule.endsWith("on-hosts");
 
@@ -121,7 +119,7 @@ export const EMPTY: NewGroup = {
   rule: "apart",
   vms: "",
   hosts: "",
-  delay: String(DELAY_S),
+  delay: String(GROUP_DELAY_S_DEFAULT),
   strength: "must",
 };
 
@@ -131,13 +129,11 @@ const isPreferred = (group: NewGroup): boolean => group.strength === "should" &&
 
 /** Returns the start delay if it differs from the default, otherwise "". */
 const delayOf = (group: NewGroup): string =>
-  isOrdered(group) && group.delay !== String(DELAY_S) ? group.delay : "";
+  isOrdered(group) && group.delay !== String(GROUP_DELAY_S_DEFAULT) ? group.delay : "";
 
 /** Returns a validation error for the start delay, or "". */
 export const delayError = ({ delay }: NewGroup): string =>
-  /^\d{1,3}$/.test(delay) && Number(delay) <= DELAY_S_MAX
-    ? ""
-    : `Enter whole seconds, at most ${DELAY_S_MAX}`;
+  isWhole(delay, GROUP_RULES.delay_s) ? "" : `Enter whole seconds, at most ${GROUP_RULES.delay_s.max}`;
 
 export async function create(group: NewGroup, meta: Meta): Promise<ActionResult> {
   const { name, rule, vms } = group;
@@ -167,7 +163,7 @@ export const draftOf = (group: Group): NewGroup => ({
   rule: group.rule,
   vms: group.vms.join(" "),
   hosts: group.hosts.join(" "),
-  delay: String(group.delayS || DELAY_S),
+  delay: String(group.delayS || GROUP_DELAY_S_DEFAULT),
   strength: group.strength || "must",
 });
 

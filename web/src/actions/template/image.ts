@@ -1,4 +1,5 @@
 import { client } from "../../api/client.ts";
+import { TEMPLATE_MEMORY_DEFAULT, TEMPLATE_VCPUS_DEFAULT } from "../../api/gen/limits.ts";
 import { ImageService } from "../../api/gen/pool/v1/pool_pb.ts";
 import { type FetchTemplatePart, TemplateService } from "../../api/gen/pool/v1/template_pb.ts";
 import { type ImportUploadPart, UploadService } from "../../api/gen/pool/v1/upload_pb.ts";
@@ -29,7 +30,7 @@ export interface ImportTarget {
 }
 
 /** Default VM size of a template, the same as in `poolctl`. */
-const SPEC = { vcpus: 2, memoryBytes: 2n << 30n };
+const SPEC = { vcpus: TEMPLATE_VCPUS_DEFAULT, memoryBytes: BigInt(TEMPLATE_MEMORY_DEFAULT) };
 
 const templateOf = ({ name, user, options = NO_OPTIONS }: ImportTarget) => ({
   name,

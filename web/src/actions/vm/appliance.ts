@@ -1,6 +1,7 @@
 import { Code, ConnectError } from "@connectrpc/connect";
 import { client } from "../../api/client.ts";
 import { faultOf } from "../../api/errors.ts";
+import { GRPC_MESSAGE_BYTES_MAX } from "../../api/gen/limits.ts";
 import { type ApplianceSummary, UploadService } from "../../api/gen/pool/v1/upload_pb.ts";
 import { RequestId } from "../../api/request.ts";
 import { discard, idOf, upload } from "../../api/upload.ts";
@@ -21,8 +22,8 @@ export interface ImportOptions {
   networks: ReadonlyMap<string, string>;
 }
 
-/** All excerpts go into one request, and a request is limited to 4 MiB. */
-const EXCERPT_BYTES_MAX = 4_000_000;
+/** All excerpts go into one request, which also needs space for their offsets and the options. */
+const EXCERPT_BYTES_MAX = GRPC_MESSAGE_BYTES_MAX - 190_000;
 
 const requestOf = ({ file, excerpts }: Omit<Appliance, "summary">) => ({
   file: file.name,

@@ -1,13 +1,15 @@
 import type { MessageInitShape } from "@bufbuild/protobuf";
 import { client } from "../../api/client.ts";
+import { SEED_TEXT_BYTES_MAX, VM_RULES } from "../../api/gen/limits.ts";
 import type { VmSpecSchema } from "../../api/gen/pool/v1/pool_pb.ts";
 import { type FetchTemplatePart, TemplateService } from "../../api/gen/pool/v1/template_pb.ts";
 import type { Task } from "../../api/model.ts";
 import { pairsError } from "../../labels/selector.ts";
-import { parseBytes } from "../../ui/format.ts";
+import { bytes, parseBytes } from "../../ui/format.ts";
 import { option } from "../../ui/shell.ts";
 import type { Meta } from "../action.ts";
 import { type MetadataDraft, metadataFlagsOf, metadataOf, NO_METADATA } from "../metadata/metadata.ts";
+import { enterWhole, isWhole } from "../range.ts";
 import { type BootDraft, bootFlagsOf, bootOf, NO_BOOT } from "./boot.ts";
 import { diskErrorOf, diskWordOf, type NewDisk, newDiskBytesOf } from "./devices.ts";
 import { mib } from "./settings.ts";
@@ -78,9 +80,6 @@ export const keysOf = (text: string): string[] =>
     .map(line => line.trim())
     .filter(Boolean);
 
-/** The server's limit for user data, and for a network configuration. */
-const SEED_FILE_BYTES_MAX = 64 << 10;
-
 const encoded = (text: string) => new TextEncoder().encode(text.trim() && text);
 
 export const macErrorOf = (mac: string): string =>
@@ -89,7 +88,7 @@ export const macErrorOf = (mac: string): string =>
 /** Returns validation errors by field. The server checks placement. */
 export function fieldErrorsOf(vm: NewVm): Partial<Record<keyof NewVm, string>> {
   const fieldErrors: Partial<Record<keyof NewVm, string>> = {};
-  if (vm.vcpus && !/^[1-9]\d{0,3}$/.test(vm.vcpus)) fieldErrors.vcpus = "Enter a whole number, 1 or greater";
+  if (vm.vcpus && !isWhole(vm.vcpus, VM_RULES.vcpus)) fieldErrors.vcpus = enterWhole(VM_RULES.vcpus);
   if (vm.memory && !parseBytes(vm.memory)) fieldErrors.memory = "Enter a size, such as 2 GiB";
   if (vm.disk && !parseBytes(vm.disk)) fieldErrors.disk = "Enter a size, such as 20 GiB";
   if (vm.sshKeys.includes("PRIVATE KEY")) {
@@ -98,8 +97,8 @@ export function fieldErrorsOf(vm: NewVm): Partial<Record<keyof NewVm, string>> {
     fieldErrors.sshKeys = "Enter one public key per line, such as “ssh-ed25519 AAAA… ann@laptop”";
   }
   for (const key of ["userData", "networkConfig"] as const)
-    if (encoded(vm[key]).length > SEED_FILE_BYTES_MAX)
-      fieldErrors[key] = "A cloud-init file may have at most 64 KiB";
+    if (encoded(vm[key]).length > SEED_TEXT_BYTES_MAX)
+      fieldErrors[key] = `A cloud-init file may have at most ${bytes(SEED_TEXT_BYTES_MAX)}`;
   for (const disk of vm.disks) if (diskErrorOf(disk)) fieldErrors.disks = diskErrorOf(disk);
   for (const { mac } of vm.nics) if (macErrorOf(mac)) fieldErrors.nics = macErrorOf(mac);
   if (pairsError(vm.labels)) fieldErrors.labels = pairsError(vm.labels);

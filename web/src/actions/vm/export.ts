@@ -1,11 +1,10 @@
 import { Code, ConnectError } from "@connectrpc/connect";
 import { client } from "../../api/client.ts";
-import { SnapshotService, VmService, VolumeService } from "../../api/gen/pool/v1/pool_pb.ts";
+import { type ApplianceDescription, VmService, VolumeService } from "../../api/gen/pool/v1/pool_pb.ts";
 import type { Vm, VmSnapshot } from "../../api/model.ts";
 import { RequestId } from "../../api/request.ts";
 import { BLOCK_BYTES, END, header, padded } from "../../ova/tar.ts";
 import { VmdkStream } from "../../ova/vmdk.ts";
-import { descriptor } from "../../ova/write.ts";
 import { type OnProgress, type Sink, saveAs } from "../saveFile.ts";
 
 /** The source of an export: a VM or one of its snapshots. */
@@ -43,20 +42,12 @@ export interface Disk {
   sizeBytes: bigint;
 }
 
-function disksOf({ vm, snapshot }: Exported, signal: AbortSignal): Promise<Disk[]> {
-  if (!snapshot) {
-    const now = async (volume: string) => {
-      const { sizeBytes } = await client(VolumeService).show({ ref: volume }, { signal });
-      return { volume, snapshot: "", sizeBytes };
-    };
-    return Promise.all(vm.disks.map(now));
-  }
-  const then = async (ref: string) => {
-    const { volume, name, sizeBytes } = await client(SnapshotService).show({ ref }, { signal });
-    return { volume, snapshot: name, sizeBytes };
-  };
-  return Promise.all(snapshot.disks.map(then));
-}
+/** Asks the host for the appliance's descriptor, disks and warnings. */
+export const describe = (exported: Exported, signal: AbortSignal): Promise<ApplianceDescription> =>
+  client(VmService).describeAppliance(
+    { vm: full(exported), keepMacs: exported.keepMacs ?? false },
+    { signal },
+  );
 
 /** Writes a VM and its disks as an OVA appliance, and reports progress in bytes. */
 export async function write(
@@ -65,19 +56,14 @@ export async function write(
   tell: OnProgress,
   signal: AbortSignal,
 ): Promise<void> {
-  const { vm: shown } = exported;
-  const vm = await client(VmService).show({ ref: shown.name }, { signal });
-  const disks = await disksOf({ ...exported, vm }, signal);
-  const named = disks.map((disk, at) => ({ ...disk, file: `${vm.name}-disk${at + 1}.vmdk` }));
-  const { name, vcpus, memoryBytes } = vm;
-  const nics = vm.nics.map(({ network, mac }) => ({ network, mac: exported.keepMacs ? mac : "" }));
-  const text = new TextEncoder().encode(descriptor({ name, vcpus, memoryBytes, disks: named, nics }));
-  await sink.write(0, header(`${name}.ovf`, text.length));
+  const { ovf, disks } = await describe(exported, signal);
+  const text = new TextEncoder().encode(ovf);
+  await sink.write(0, header(`${exported.vm.name}.ovf`, text.length));
   await sink.write(BLOCK_BYTES, new Uint8Array(text));
   let at = BLOCK_BYTES + padded(text.length);
   const all = disks.reduce((sum, disk) => sum + Number(disk.sizeBytes), 0);
   let before = 0;
-  for (const disk of named) {
+  for (const disk of disks) {
     const size = Number(disk.sizeBytes);
     const start = at + BLOCK_BYTES;
     let end = start;

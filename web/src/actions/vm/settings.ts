@@ -1,9 +1,11 @@
 import type { MessageInitShape } from "@bufbuild/protobuf";
 import { client } from "../../api/client.ts";
+import { MEMORY_GROWTH_MAX, VM_RULES } from "../../api/gen/limits.ts";
 import { VmService, type VmSpecSchema } from "../../api/gen/pool/v1/pool_pb.ts";
 import type { Vm } from "../../api/model.ts";
 import { bytes, parseBytes } from "../../ui/format.ts";
 import type { ActionResult, Meta } from "../action.ts";
+import { enterWhole, isWhole } from "../range.ts";
 import type { BootDraft } from "./boot.ts";
 import { PC_FLAGS, type PcDraft, pcDraftOf, pcOf } from "./pcSettings.ts";
 
@@ -53,23 +55,21 @@ export function draftOf(vm: Vm): Draft {
   };
 }
 
-export const isWhole = (text: string, least: number, most: number): boolean =>
-  /^\d+$/.test(text) && Number(text) >= least && Number(text) <= most;
-
 /** Returns validation errors by field. */
 export function fieldErrorsOf(draft: Draft): Partial<Draft> {
   const fieldErrors: Partial<Draft> = {};
   if (!draft.name) fieldErrors.name = "Enter a name";
-  if (!isWhole(draft.vcpus, 1, 1024)) fieldErrors.vcpus = "Enter a whole number, 1 or greater";
+  if (!isWhole(draft.vcpus, VM_RULES.vcpus)) fieldErrors.vcpus = enterWhole(VM_RULES.vcpus);
   const memory = parseBytes(draft.memory);
   const most = parseBytes(draft.memoryMax);
   if (!memory) fieldErrors.memory = "Enter a size, such as 4 GiB";
   if (draft.memoryMax && !most) fieldErrors.memoryMax = "Enter a size, such as 8 GiB, or leave empty";
   else if (most && draft.bus !== "pci") fieldErrors.memoryMax = "Maximum memory requires hot-plug";
-  else if (memory && most && (most < memory || most > 4n * memory))
-    fieldErrors.memoryMax = "Enter between 1 and 4 times the memory size";
-  if (!isWhole(draft.priority, 1, 255)) fieldErrors.priority = "Enter a whole number from 1 to 255";
-  if (!isWhole(draft.stopTimeout, 0, 86_400)) fieldErrors.stopTimeout = "Enter whole seconds, at most 86400";
+  else if (memory && most && (most < memory || most > BigInt(MEMORY_GROWTH_MAX) * memory))
+    fieldErrors.memoryMax = `Enter between 1 and ${MEMORY_GROWTH_MAX} times the memory size`;
+  if (!isWhole(draft.priority, VM_RULES.ha_priority)) fieldErrors.priority = enterWhole(VM_RULES.ha_priority);
+  if (!isWhole(draft.stopTimeout, { ...VM_RULES.stop_timeout_s, min: 0 }))
+    fieldErrors.stopTimeout = `Enter whole seconds, at most ${VM_RULES.stop_timeout_s.max}`;
   return fieldErrors;
 }
 
@@ -97,6 +97,23 @@ export async function set(vm: string, changes: Partial<Draft>, meta: Meta): Prom
   return name === undefined ? {} : { path: `/vms/${encodeURIComponent(changed.name)}/settings` };
 }
 
+type Rules = typeof VM_RULES;
+type Immediate = {
+  [Key in keyof Rules as Rules[Key]["effect"] extends "Now" | "NowIfOff" ? Key : never]: string;
+};
+
+/** Words for exactly the settings that the pool applies immediately; empty for those that this form lacks. */
+const IMMEDIATE: Immediate = {
+  ha_priority: "HA priority",
+  ha: "turning automatic restart off",
+  stop_timeout_s: "shutdown timeout",
+  freeze: "file system freeze",
+  labels: "",
+  description: "",
+  protected: "",
+  "pc.firmware_volume": "",
+};
+
 /** Describes when changes to a running VM take effect. Returns "" for a stopped VM. */
 export function effectOf(vm: Vm): string {
   if (vm.state === "stopped" || vm.state === "failed") return "";
@@ -104,7 +121,7 @@ export function effectOf(vm: Vm): string {
   const most = vm.spec?.memoryMaxBytes ?? 0n;
   const grows = vm.spec?.bus === "pci" && has("bus") && has("memory_max_bytes") && most > 0n;
   return (
-    "These changes apply immediately: name, HA priority, turning automatic restart off, shutdown timeout, file system freeze" +
+    `These changes apply immediately: name, ${Object.values(IMMEDIATE).filter(Boolean).join(", ")}` +
     `${grows ? `, and memory up to ${bytes(most)}` : ""}. Other changes take effect at the next boot.`
   );
 }

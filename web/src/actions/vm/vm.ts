@@ -1,5 +1,6 @@
 import { client } from "../../api/client.ts";
 import { faultOf } from "../../api/errors.ts";
+import { STOP_TIMEOUT_S_DEFAULT } from "../../api/gen/limits.ts";
 import { HostService, VmService } from "../../api/gen/pool/v1/pool_pb.ts";
 import type { Task, Vm, VmState } from "../../api/model.ts";
 import { after, completed } from "../../api/task.ts";
@@ -68,7 +69,7 @@ export const stop: Action<Vm> = {
     title: `Stop ${vm.name}?`,
     effects: [
       "The guest receives a power button event and shuts down.",
-      "If the shutdown timeout expires (75 s by default), the VM is forced off.",
+      `If the shutdown timeout expires (${STOP_TIMEOUT_S_DEFAULT} s by default), the VM is forced off.`,
     ],
   }),
   run: async (vm, meta) => begun(await client(VmService).stop({ meta, vm: vm.name })),

@@ -1,10 +1,12 @@
 import { client } from "../../api/client.ts";
+import { VOLUME_RULES } from "../../api/gen/limits.ts";
 import { VolumeService } from "../../api/gen/pool/v1/pool_pb.ts";
 import type { Volume } from "../../api/model.ts";
 import { volumePath } from "../../display.ts";
 import { parseRate, rate } from "../../ui/format.ts";
 import type { ActionResult, Meta } from "../action.ts";
-import { isWhole, mib } from "../vm/settings.ts";
+import { enterWhole, isWhole } from "../range.ts";
+import { mib } from "../vm/settings.ts";
 
 /** Form values of a volume's settings. */
 export interface Draft {
@@ -15,9 +17,6 @@ export interface Draft {
   /** Bandwidth limit; empty for no limit. */
   bandwidth: string;
 }
-
-const REPLICAS_MAX = 5;
-const OPERATIONS_MAX = 10_000_000;
 
 export const draftOf = (volume: Volume): Draft => ({
   name: volume.name,
@@ -30,10 +29,10 @@ export const draftOf = (volume: Volume): Draft => ({
 export function fieldErrorsOf({ name, replicas, operations, bandwidth }: Partial<Draft>): Partial<Draft> {
   const fieldErrors: Partial<Draft> = {};
   if (name === "") fieldErrors.name = "Enter a name";
-  if (replicas !== undefined && !isWhole(replicas, 1, REPLICAS_MAX))
-    fieldErrors.replicas = `Enter a whole number from 1 to ${REPLICAS_MAX}`;
-  if (operations && !isWhole(operations, 1, OPERATIONS_MAX))
-    fieldErrors.operations = "Enter a whole number, 1 or greater, or leave empty";
+  if (replicas !== undefined && !isWhole(replicas, VOLUME_RULES.replicas_wanted))
+    fieldErrors.replicas = enterWhole(VOLUME_RULES.replicas_wanted);
+  if (operations && !isWhole(operations, VOLUME_RULES.iops_max))
+    fieldErrors.operations = `${enterWhole(VOLUME_RULES.iops_max)}, or leave empty`;
   if (bandwidth && !parseRate(bandwidth))
     fieldErrors.bandwidth = "Enter a rate, such as 100 MiB/s, or leave empty";
   return fieldErrors;

@@ -6,8 +6,10 @@ import { NO_SOURCE, type Source, wordOf } from "../../actions/container/source.t
 import { DialogButton } from "../../actions/DialogButton.tsx";
 import { FormDialog } from "../../actions/FormDialog.tsx";
 import { useValues } from "../../actions/useDraft.ts";
+import { CONTAINER_KEEP_MS } from "../../api/gen/limits.ts";
 import type { ContainerSpec } from "../../api/gen/pool/v1/container_spec_pb.ts";
 import type { Vm } from "../../api/model.ts";
+import { duration } from "../../ui/format.ts";
 import { quoted } from "../../ui/shell.ts";
 import { Text } from "../../ui/Text.tsx";
 import { Facts } from "../parts/Facts.tsx";
@@ -92,7 +94,12 @@ function UpdateDialog({ vm, spec, onClose }: Properties & { onClose: () => void 
           among={["unchanged", "registry", "template", "application"]}
         />
       )}
-      {!keepsImage && <p>A new image replaces all files outside of volumes. You can undo this for 7 days.</p>}
+      {!keepsImage && (
+        <p>
+          A new image replaces all files outside of volumes. You can undo this for{" "}
+          {duration(CONTAINER_KEEP_MS)}.
+        </p>
+      )}
       <Fields draft={draft} change={change} secrets={secrets} />
       {progress}
     </FormDialog>

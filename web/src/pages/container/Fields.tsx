@@ -1,8 +1,10 @@
 import type { ReactNode } from "react";
 import { type Draft, fieldErrorsOf, type Mount, mountErrorOf } from "../../actions/container/settings.ts";
 import type { Values } from "../../actions/useDraft.ts";
+import { CONTAINER_DISK_DEFAULT, RESERVATION_DEFAULT } from "../../api/gen/limits.ts";
 import { useVolume } from "../../live/index.ts";
 import { Check, Fold, Select, TextField } from "../../ui/Form.tsx";
+import { bytes } from "../../ui/format.ts";
 import { NamePicker } from "../../ui/NamePicker.tsx";
 
 const POLICIES = [
@@ -70,7 +72,11 @@ export function Fields({ draft, change, secrets, button, children }: Properties)
           <TextField label="Working directory" placeholder={DEFAULT} {...field("workdir")} />
         </div>
         <TextField label="Health check" placeholder={DEFAULT} hint="A shell command." {...field("health")} />
-        <TextField label="Memory reservation" placeholder="128 MiB" {...field("reservation")} />
+        <TextField
+          label="Memory reservation"
+          placeholder={bytes(RESERVATION_DEFAULT)}
+          {...field("reservation")}
+        />
         {children}
       </Fold>
     </>
@@ -98,7 +104,7 @@ function MountFields({
           {...field("volume")}
         />
         <TextField label="Mount path" placeholder="/data" {...field("path")} />
-        {isNew && <TextField label="Size" placeholder="10 GiB" {...field("size")} />}
+        {isNew && <TextField label="Size" placeholder={bytes(CONTAINER_DISK_DEFAULT)} {...field("size")} />}
       </div>
       <div className="tools" style={{ marginTop: 8 }}>
         <Check label="Read-only" value={draft.readOnly} onChange={readOnly => change({ readOnly })} />

@@ -5,10 +5,16 @@ import { NO_SOURCE, type Source, wordOf } from "../../actions/container/source.t
 import { useValues } from "../../actions/useDraft.ts";
 import { useRun } from "../../actions/useRun.ts";
 import { EMPTY, fieldErrorsOf as vmErrorsOf } from "../../actions/vm/create.ts";
+import {
+  CONTAINER_DISK_DEFAULT,
+  CONTAINER_MEMORY_DEFAULT,
+  CONTAINER_VCPUS_DEFAULT,
+} from "../../api/gen/limits.ts";
 import { useVm } from "../../live/index.ts";
 import { useUnsaved } from "../../live/unsaved.ts";
 import { Command } from "../../ui/Command.tsx";
 import { Fold, optionsOf, Select, TextField } from "../../ui/Form.tsx";
+import { bytes } from "../../ui/format.ts";
 import { quoted } from "../../ui/shell.ts";
 import { defaultNics } from "../newVm/DeviceFields.tsx";
 import { MetadataFields } from "../parts/Metadata.tsx";
@@ -53,9 +59,18 @@ export default function NewContainer({
         <SourceFields draft={source} change={changeSource} among={["registry", "template", "application"]} />
         <TextField label="Name" required {...field("name")} />
         <div className="sizes">
-          <TextField label="vCPUs" inputMode="numeric" placeholder="1" {...field("vcpus")} />
-          <TextField label="Memory limit" placeholder="512 MiB" {...field("memory")} />
-          <TextField label="Root disk" placeholder="10 GiB" {...field("disk")} />
+          <TextField
+            label="vCPUs"
+            inputMode="numeric"
+            placeholder={String(CONTAINER_VCPUS_DEFAULT)}
+            {...field("vcpus")}
+          />
+          <TextField
+            label="Memory limit"
+            placeholder={bytes(CONTAINER_MEMORY_DEFAULT)}
+            {...field("memory")}
+          />
+          <TextField label="Root disk" placeholder={bytes(CONTAINER_DISK_DEFAULT)} {...field("disk")} />
         </div>
         <Select
           label="Network"

@@ -1,14 +1,15 @@
 import { ActionButton, FaultText } from "../../actions/ActionButton.tsx";
 import { andThen } from "../../actions/action.ts";
-import { BYTES_MAX, commandOf, remove, store } from "../../actions/container/secret.ts";
+import { commandOf, remove, store } from "../../actions/container/secret.ts";
 import { DialogButton } from "../../actions/DialogButton.tsx";
 import { FormDialog } from "../../actions/FormDialog.tsx";
 import { useValues } from "../../actions/useDraft.ts";
 import { client } from "../../api/client.ts";
+import { SEED_TEXT_BYTES_MAX } from "../../api/gen/limits.ts";
 import { SecretService } from "../../api/gen/pool/v1/container_pb.ts";
 import { useQuery } from "../../api/useQuery.ts";
 import { FileField, TextField } from "../../ui/Form.tsx";
-import { list, moment } from "../../ui/format.ts";
+import { bytes, list, moment } from "../../ui/format.ts";
 import { Records } from "../../ui/Records.tsx";
 import { Text } from "../../ui/Text.tsx";
 
@@ -71,7 +72,10 @@ function SecretDialog({ existing = "", onStored, onClose }: Properties & { onClo
     text: "",
   });
   const secret = { name, content: file ?? new Blob([text]), replace: Boolean(existing) };
-  const why = secret.content.size > BYTES_MAX ? "A secret may have at most 64 KiB" : "";
+  const why =
+    secret.content.size > SEED_TEXT_BYTES_MAX
+      ? `A secret may have at most ${bytes(SEED_TEXT_BYTES_MAX)}`
+      : "";
   return (
     <FormDialog
       title={existing ? `Replace secret ${existing}` : "Create secret"}

@@ -2,6 +2,7 @@ import { useState } from "react";
 import { Button, FaultText } from "../../actions/ActionButton.tsx";
 import { createJoinToken } from "../../actions/host/host.ts";
 import { useRun } from "../../actions/useRun.ts";
+import { PORT_DEFAULT } from "../../api/gen/limits.ts";
 import type { JoinToken } from "../../api/model.ts";
 import { Command } from "../../ui/Command.tsx";
 import { Dialog } from "../../ui/Dialog.tsx";
@@ -35,7 +36,7 @@ export function AddHost({ onCreated }: { onCreated?: (token: bigint) => void }) 
 }
 
 function Join({ token, onClose }: { token: JoinToken; onClose: () => void }) {
-  const place = ["--data", "/var/lib/poold", "--host-name", "NAME", "--listen", "ADDRESS:7443"];
+  const place = ["--data", "/var/lib/poold", "--host-name", "NAME", "--listen", `ADDRESS:${PORT_DEFAULT}`];
   return (
     <Dialog title="Add host" onClose={onClose}>
       <div className="body">

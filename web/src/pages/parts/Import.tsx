@@ -13,6 +13,7 @@ import {
 import { useValues, type Values } from "../../actions/useDraft.ts";
 import { useRun } from "../../actions/useRun.ts";
 import { EMPTY, fieldErrorsOf } from "../../actions/vm/create.ts";
+import { TEMPLATE_MEMORY_DEFAULT, TEMPLATE_VCPUS_DEFAULT } from "../../api/gen/limits.ts";
 import { forbidden, useUser } from "../../live/session.ts";
 import { useUnsaved } from "../../live/unsaved.ts";
 import { Command } from "../../ui/Command.tsx";
@@ -202,8 +203,13 @@ function VmDefaults({ draft, change }: Values<ImportOptions>) {
   return (
     <Fold title="Defaults for new VMs">
       <div className="sizes">
-        <TextField label="vCPUs" inputMode="numeric" placeholder="2" {...field("vcpus")} />
-        <TextField label="Memory" placeholder="2 GiB" {...field("memory")} />
+        <TextField
+          label="vCPUs"
+          inputMode="numeric"
+          placeholder={String(TEMPLATE_VCPUS_DEFAULT)}
+          {...field("vcpus")}
+        />
+        <TextField label="Memory" placeholder={bytes(TEMPLATE_MEMORY_DEFAULT)} {...field("memory")} />
       </div>
       <BootFields field={field} none="The kernel on the disk" />
     </Fold>

@@ -1,4 +1,5 @@
 import type { ReactNode } from "react";
+import { FILLING_PERCENT, FULL_PERCENT } from "../../api/gen/limits.ts";
 import { bytes } from "../../ui/format.ts";
 
 /** The headline numbers of a page. */
@@ -25,10 +26,6 @@ export function Totals({
 export const sumOf = <Row,>(rows: readonly Row[], value: (row: Row) => number | bigint): number =>
   rows.reduce((sum, row) => sum + Number(value(row)), 0);
 
-/** The thresholds of the alerts `disk-filling` and `disk-full`, in percent. */
-const FILLING = 75;
-const FULL = 90;
-
 /** Used and total disk space with a bar, or nothing if the total is unknown. */
 export function Usage({ used, total }: { used: bigint; total: bigint }) {
   if (total === 0n) return null;
@@ -36,7 +33,7 @@ export function Usage({ used, total }: { used: bigint; total: bigint }) {
   return (
     <>
       {bytes(used)} of {bytes(total)}
-      <div className={`bar ${share >= FULL ? "bad" : share >= FILLING ? "warn" : ""}`}>
+      <div className={`bar ${share >= FULL_PERCENT ? "bad" : share >= FILLING_PERCENT ? "warn" : ""}`}>
         <i style={{ width: `${share}%` }} />
       </div>
     </>

@@ -1,12 +1,8 @@
 import { lazy, Suspense, useState } from "react";
 import { FaultText } from "../../actions/ActionButton.tsx";
-import {
-  passwordCommandOf as commandOf,
-  PASSWORD_MIN,
-  savePassword,
-  saveTotp,
-} from "../../actions/admin/user.ts";
+import { passwordCommandOf as commandOf, savePassword, saveTotp } from "../../actions/admin/user.ts";
 import { useRun } from "../../actions/useRun.ts";
+import { PASSWORD_CHARS_MIN } from "../../api/gen/limits.ts";
 import type { User } from "../../api/gen/pool/v1/pool_pb.ts";
 import { useLive } from "../../live/index.ts";
 import { loadUser, useUser } from "../../live/session.ts";
@@ -41,7 +37,7 @@ function SetPassword({ user, who, onClose }: { user: User; who: string; onClose:
   const [isRemoved, setRemoved] = useState(false);
   const me = useUser();
   const run = useRun();
-  const isShort = password !== "" && [...password].length < PASSWORD_MIN;
+  const isShort = password !== "" && [...password].length < PASSWORD_CHARS_MIN;
   const isOther = again !== "" && again !== password;
   const isWhole = password !== "" && !isShort && again === password;
   const isReady = (isRemoved || isWhole) && !run.isBusy;
@@ -82,7 +78,7 @@ function SetPassword({ user, who, onClose }: { user: User; who: string; onClose:
                 label="New password"
                 type="password"
                 autoComplete="new-password"
-                why={isShort ? `At least ${PASSWORD_MIN} characters` : undefined}
+                why={isShort ? `At least ${PASSWORD_CHARS_MIN} characters` : undefined}
                 value={password}
                 onChange={setPassword}
               />

@@ -1,19 +1,12 @@
 import { useState } from "react";
 import { ActionButton, Button, FaultText } from "../../actions/ActionButton.tsx";
 import type { Rights } from "../../actions/admin/user.ts";
-import {
-  commandOf,
-  create,
-  PASSWORD_MIN,
-  remove,
-  replaceKey,
-  roleCommandOf,
-  setRole,
-} from "../../actions/admin/user.ts";
+import { commandOf, create, remove, replaceKey, roleCommandOf, setRole } from "../../actions/admin/user.ts";
 import { DialogButton } from "../../actions/DialogButton.tsx";
 import { FormDialog } from "../../actions/FormDialog.tsx";
 import { useDraft } from "../../actions/useDraft.ts";
 import { client } from "../../api/client.ts";
+import { PASSWORD_CHARS_MIN } from "../../api/gen/limits.ts";
 import { type User, UserService } from "../../api/gen/pool/v1/pool_pb.ts";
 import { useQuery } from "../../api/useQuery.ts";
 import { useLive } from "../../live/index.ts";
@@ -113,7 +106,9 @@ function Create({ onClose }: { onClose: () => void }) {
     { name: "", password: "", again: "" },
     (_, { password, again }) => ({
       ...(password &&
-        [...password].length < PASSWORD_MIN && { password: `At least ${PASSWORD_MIN} characters` }),
+        [...password].length < PASSWORD_CHARS_MIN && {
+          password: `At least ${PASSWORD_CHARS_MIN} characters`,
+        }),
       ...(again && again !== password && { again: "The passwords do not match" }),
     }),
   );

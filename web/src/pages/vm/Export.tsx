@@ -1,8 +1,12 @@
 import { useState } from "react";
-import { Button } from "../../actions/ActionButton.tsx";
-import { commandOf, disabledReason, save } from "../../actions/vm/export.ts";
+import { Button, FaultText } from "../../actions/ActionButton.tsx";
+import { commandOf, describe, disabledReason, type Exported, save } from "../../actions/vm/export.ts";
 import type { Vm, VmSnapshot } from "../../api/model.ts";
+import { useQuery } from "../../api/useQuery.ts";
 import { Check } from "../../ui/Form.tsx";
+import { capitalized } from "../../ui/format.ts";
+import { Glyph } from "../../ui/State.tsx";
+import { Text } from "../../ui/Text.tsx";
 import { SaveFile } from "../parts/SaveFile.tsx";
 
 /** The button that exports a VM or VM snapshot as an appliance. */
@@ -26,14 +30,25 @@ export function Export({ vm, snapshot }: { vm: Vm; snapshot?: VmSnapshot }) {
           save={(tell, signal) => save(exported, tell, signal)}
           onClose={() => setOpen(false)}
         >
-          <p>
-            Exports an appliance (.ova) with all disks, for VMware and Proxmox. For VirtualBox, run the
-            command with --target virtualbox. The guest's network configuration may depend on its MAC
-            addresses.
-          </p>
+          <p>Exports an appliance (.ova) with all disks.</p>
           <Check label="Keep MAC addresses" value={keepMacs} onChange={setKeepMacs} />
+          <Warnings exported={exported} />
         </SaveFile>
       )}
     </>
+  );
+}
+
+function Warnings({ exported }: { exported: Exported }) {
+  const { value, fault } = useQuery(signal => describe(exported, signal), commandOf(exported));
+  if (fault) return <FaultText fault={fault} />;
+  return (
+    <div aria-live="polite">
+      {value?.warnings.map(line => (
+        <p key={line}>
+          {line.startsWith("warning:") && <Glyph tone="warn" />} <Text>{capitalized(line)}</Text>
+        </p>
+      ))}
+    </div>
   );
 }

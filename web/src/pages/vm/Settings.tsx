@@ -3,6 +3,7 @@ import { useDraft } from "../../actions/useDraft.ts";
 import { useRun } from "../../actions/useRun.ts";
 import { commandOf, draftOf, effectOf, fieldErrorsOf, set } from "../../actions/vm/settings.ts";
 import { client } from "../../api/client.ts";
+import { MEMORY_GROWTH_MAX, STOP_TIMEOUT_S_DEFAULT, VM_RULES } from "../../api/gen/limits.ts";
 import { VmService } from "../../api/gen/pool/v1/pool_pb.ts";
 import type { Vm } from "../../api/model.ts";
 import { useQuery } from "../../api/useQuery.ts";
@@ -90,7 +91,7 @@ function Form({ vm, onSaved }: { vm: Vm; onSaved: () => void }) {
       </div>
       <TextField
         label="Maximum memory"
-        hint="The limit for memory hot-plug, up to 4 times the memory size at boot. Leave empty to disable."
+        hint={`The limit for memory hot-plug, up to ${MEMORY_GROWTH_MAX} times the memory size at boot. Leave empty to disable.`}
         {...field("memoryMax")}
       />
       <Select label="Machine" options={MACHINES} {...field("machine")} />
@@ -114,14 +115,14 @@ function Form({ vm, onSaved }: { vm: Vm; onSaved: () => void }) {
       <Select label="On host failure" options={HA} {...field("ha")} />
       <TextField
         label="HA priority"
-        hint="1 to 255. After a host failure, VMs with a higher priority restart first."
+        hint={`${VM_RULES.ha_priority.min} to ${VM_RULES.ha_priority.max}. After a host failure, VMs with a higher priority restart first.`}
         inputMode="numeric"
         {...field("priority")}
       />
       <TextField label="Guest hostname" hint="Defaults to the VM name." {...field("hostname")} />
       <TextField
         label="Shutdown timeout"
-        hint="Seconds before the VM is forced off. 0 selects the default of 75 s."
+        hint={`Seconds before the VM is forced off. 0 selects the default of ${STOP_TIMEOUT_S_DEFAULT} s.`}
         inputMode="numeric"
         {...field("stopTimeout")}
       />
