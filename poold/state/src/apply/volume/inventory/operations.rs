@@ -266,13 +266,7 @@ impl RecoveryReconciler<'_> {
         state.unclaimed = Table::default();
         let end_ms = self.change.time_ms.saturating_add(VM_REVERT_KEEP_MS);
         let ends_early = |delete_ms: u64| (1..end_ms).contains(&delete_ms);
-        let of_vms = state.vm_snapshots.values().filter(|it| ends_early(it.delete_ms)).map(|it| it.id);
-        for id in of_vms.collect::<Vec<_>>() {
-            state.vm_snapshots.get_mut(&id).into_iter().for_each(|snapshot| snapshot.delete_ms = end_ms);
-        }
-        let of_volumes = state.snapshots.values().filter(|it| ends_early(it.delete_ms)).map(|it| it.id);
-        for id in of_volumes.collect::<Vec<_>>() {
-            state.snapshots.get_mut(&id).into_iter().for_each(|snapshot| snapshot.delete_ms = end_ms);
-        }
+        state.vm_snapshots.update(|it| ends_early(it.delete_ms), |it| it.delete_ms = end_ms);
+        state.snapshots.update(|it| ends_early(it.delete_ms), |it| it.delete_ms = end_ms);
     }
 }
