@@ -4,6 +4,7 @@
 //! API, since they already hold the pool state and the CA key.
 
 use crate::certificates::CredentialTracker;
+use catch_up::CatchUp;
 use futures::future::{BoxFuture, Either};
 use pool_state::PoolState;
 use pool_state::state::{Host, Role};
@@ -24,6 +25,7 @@ use tonic::codegen::http;
 use tonic::{Code, Status};
 use tower::{Layer, Service};
 
+mod catch_up;
 mod granting;
 mod revocation;
 mod scoped;
@@ -339,13 +341,14 @@ impl AuthorizedCall {
 pub struct AccessLayer {
     consensus: Consensus,
     shown: CredentialTracker,
+    catch_up: CatchUp,
 }
 
 impl AccessLayer {
     /// Creates a layer that looks up users in this host's local copy of the pool state.
     #[must_use]
     pub fn new(consensus: Consensus) -> Self {
-        Self { consensus, shown: CredentialTracker::default() }
+        Self { consensus, shown: CredentialTracker::default(), catch_up: CatchUp::default() }
     }
 }
 
@@ -353,7 +356,12 @@ impl<S> Layer<S> for AccessLayer {
     type Service = Guarded<S>;
 
     fn layer(&self, inner: S) -> Guarded<S> {
-        Guarded { inner, consensus: self.consensus.clone(), shown: self.shown.clone() }
+        Guarded {
+            inner,
+            consensus: self.consensus.clone(),
+            shown: self.shown.clone(),
+            catch_up: self.catch_up.clone(),
+        }
     }
 }
 
@@ -363,11 +371,12 @@ pub struct Guarded<S> {
     inner: S,
     consensus: Consensus,
     shown: CredentialTracker,
+    catch_up: CatchUp,
 }
 
 impl<S> Service<http::Request<Body>> for Guarded<S>
 where
-    S: Service<http::Request<Body>, Response = http::Response<Body>>,
+    S: Service<http::Request<Body>, Response = http::Response<Body>> + Clone + Send + 'static,
     S::Future: Send + 'static,
     S::Error: Send + 'static,
 {
@@ -380,7 +389,41 @@ where
     }
 
     fn call(&mut self, mut request: http::Request<Body>) -> Self::Future {
-        let reader = match check(&self.consensus, &self.shown, &mut request) {
+        match check(&self.consensus, &self.shown, &mut request) {
+            Err(status) if status.code() == Code::Unauthenticated && has_credential(&request) => {
+                // The future takes the service that is ready, and leaves its clone.
+                let mut this = std::mem::replace(self, self.clone());
+                Either::Right(Box::pin(async move {
+                    this.catch_up.wait(&this.consensus).await;
+                    let checked = check(&this.consensus, &this.shown, &mut request);
+                    this.answer(checked, request).await
+                }))
+            }
+            checked => self.answer(checked, request),
+        }
+    }
+}
+
+fn has_credential<A>(request: &http::Request<A>) -> bool {
+    let headers = request.headers();
+    principal_in(request.extensions()).is_ok()
+        || headers.contains_key(http::header::AUTHORIZATION)
+        || has_cookie(headers)
+}
+
+impl<S> Guarded<S>
+where
+    S: Service<http::Request<Body>, Response = http::Response<Body>> + Clone + Send + 'static,
+    S::Future: Send + 'static,
+    S::Error: Send + 'static,
+{
+    /// Refuses a request or passes it on, according to the result of [`check`].
+    fn answer(
+        &mut self,
+        checked: Result<Option<AuthorizedCall>, Status>,
+        request: http::Request<Body>,
+    ) -> <Self as Service<http::Request<Body>>>::Future {
+        let reader = match checked {
             Ok(reader) => reader,
             Err(status) => return Either::Right(Box::pin(ready(Ok(status.into_http())))),
         };

@@ -121,3 +121,27 @@ fn nbd_servers_stay_out_of_the_data_folder_and_within_the_policy() -> Result<()>
     serve(&admin, &socket(pool.dir()))?.ok()?;
     Ok(())
 }
+
+#[test]
+fn a_lagging_follower_accepts_new_credentials() -> Result<()> {
+    let _turn = in_turn();
+    let pool = Pool::builder().injection(Injection::Faults).start()?;
+    wait_for(PATIENCE, "three hosts vote", || Ok(pool.run("pool status")?["voters"][2].is_string()))?;
+    let leader = pool.leader()?;
+    let follower = pool.host_besides(&[leader.name()])?;
+    let direct = |config: &Path, host: &tests::Host| {
+        let mut table: toml::Table = std::fs::read_to_string(config)?.parse()?;
+        table.insert("addresses".to_owned(), vec![host.address().to_string()].into());
+        anyhow::Ok(std::fs::write(config, table.to_string())?)
+    };
+    follower.inject("disk sync-delay 500")?;
+    for (name, line) in
+        [("ann", "user create ann --role viewer"), ("ci", "user token create admin --role viewer")]
+    {
+        direct(&pool.admin_config(), leader)?;
+        let (config, _) = create(&pool, &pool.admin_config(), name, line)?;
+        direct(&config, follower)?;
+        run_as(&pool, &config, "vm list")?.ok()?;
+    }
+    Ok(())
+}
