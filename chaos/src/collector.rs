@@ -8,8 +8,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::Duration;
 
+use test_clients::machine::Machine;
 use tests::guest::probe::{Line, parse_line};
-use tests::machine::Machine;
 use tests::{Pool, VmProcess};
 
 use crate::observation::{CopyId, GuestLine, Recorder, Seen};

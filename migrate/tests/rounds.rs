@@ -17,8 +17,8 @@ use migrate::{
     wire::batch::Round,
 };
 use rand::Rng;
+use sim_core::random::Random;
 use std::sync::atomic::AtomicBool;
-use storage::simulation::random::Random;
 use support::ModelGuest;
 
 const PAGES: usize = 3000;

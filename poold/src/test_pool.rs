@@ -285,6 +285,7 @@ impl TestPool {
 
     /// Returns the `poold join` options for a host with this name.
     pub fn join_options(&self, name: &str, token: &str) -> JoinOptions {
+        skip::require(skip::Need::Kvm);
         let data_dir = self.data_dir(name);
         std::fs::create_dir_all(&data_dir).unwrap();
         JoinOptions {

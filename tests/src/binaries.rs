@@ -16,6 +16,9 @@ pub const ALL_PACKAGES: [&str; 3] = ["--workspace", "--exclude", "xtask"];
 /// Cargo argument that selects all binaries.
 pub const PROGRAMS: &str = "--bins";
 
+/// The programs that a pool runs.
+pub const POOL_PROGRAMS: [&str; 5] = ["poold", "poold-vm", "poold-backup", "poolctl", "poold-guest"];
+
 /// Paths of the binaries under test.
 #[derive(Debug, Clone)]
 pub struct Binaries {
@@ -42,7 +45,9 @@ impl Binaries {
             }
             // No extra locking is needed across test processes: Cargo's lock on the target directory serialises
             // concurrent builds.
-            cargo(&[&["build"][..], &ALL_PACKAGES, &[PROGRAMS]].concat()).map_err(|e| format!("{e:#}"))
+            let programs = POOL_PROGRAMS.map(|name| ["--bin", name]);
+            cargo(&[&["build", "--workspace"], programs.as_flattened()].concat())
+                .map_err(|e| format!("{e:#}"))
         });
         if let Err(error) = built {
             bail!("{error}");

@@ -21,7 +21,7 @@ use std::process::Command;
 use std::sync::OnceLock;
 use std::time::Duration;
 
-use crate::leftovers::{RUNS_DIR, unmount_below};
+use crate::leftovers::{runs_dir, unmount_below};
 use crate::output;
 use crate::wait::wait_until;
 
@@ -64,6 +64,7 @@ pub struct Disk {
 impl Disk {
     /// Creates a disk of `bytes` and mounts it at `dir`, the host's directory below the run directory `run`.
     pub(crate) fn mount(kind: DiskKind, bytes: u64, run: &Path, dir: &Path) -> Result<Self> {
+        skip::check(skip::Need::Root).context("mount a test disk")?;
         match kind {
             DiskKind::Memory => {
                 mount_memory(dir, bytes)?;
@@ -219,7 +220,7 @@ pub fn empty_folder(folder: &Path) -> Result<()> {
 pub fn has_volatile_disks() -> bool {
     static FOUND: OnceLock<bool> = OnceLock::new();
     *FOUND.get_or_init(|| {
-        let run = Path::new(RUNS_DIR).join(format!("disks-{}", std::process::id()));
+        let run = runs_dir().join(format!("disks-{}", std::process::id()));
         let works = try_volatile_disk(&run).is_ok();
         unmount_below(&run);
         fs::remove_dir_all(&run).ok();
@@ -234,18 +235,17 @@ fn try_volatile_disk(run: &Path) -> Result<()> {
 }
 
 fn mount_memory(dir: &Path, bytes: u64) -> Result<()> {
+    skip::check(skip::Need::Root).context("mount a tmpfs")?;
     let options = format!("size={bytes},mode=0700");
     mount(Some("pool-tests"), dir, Some("tmpfs"), MsFlags::empty(), Some(options.as_str()))
-        .with_context(|| format!("mount a tmpfs at {}; a pool with small disks needs root", dir.display()))
+        .with_context(|| format!("mount a tmpfs at {}", dir.display()))
 }
 
 /// Makes `dir` a shared mount, so that mounts and unmounts below it propagate to namespaces created later.
 fn share(dir: &Path) -> Result<()> {
     mount(Some(dir), dir, NOTHING, MsFlags::MS_BIND, NOTHING)
         .and_then(|()| mount(NOTHING, dir, NOTHING, MsFlags::MS_SHARED, NOTHING))
-        .with_context(|| {
-            format!("share the mounts below {}; a pool with volatile disks needs root", dir.display())
-        })
+        .with_context(|| format!("share the mounts below {}", dir.display()))
 }
 
 fn tool(command: &mut Command) -> Result<()> {
@@ -259,8 +259,9 @@ mod tests {
 
     #[test]
     fn a_cut_of_power_takes_what_was_not_synced_and_nothing_else() {
+        skip::require(skip::Need::Root);
         if !has_volatile_disks() {
-            return;
+            skip::skip(skip::Need::Machine("loop devices"));
         }
         let run = tempfile::tempdir().unwrap();
         let dir = run.path().join("h1");

@@ -308,16 +308,8 @@ pub(crate) fn remove_namespaces(tag: &str) {
 
 /// Checks the prerequisites for network namespaces; the error names the missing one.
 fn check_namespaces_work() -> Result<()> {
-    if !nix::unistd::Uid::effective().is_root() {
-        bail!("a pool in network namespaces needs root; run it with sudo, or use the loopback network");
-    }
-    if Command::new("ip").arg("-V").output().is_err() {
-        bail!("`ip` is missing; run `apt-get install iproute2`");
-    }
-    if Command::new("nsenter").arg("-V").output().is_err() {
-        bail!("`nsenter` is missing; run `apt-get install util-linux`");
-    }
-    Ok(())
+    skip::check(skip::Need::Root).context("create network namespaces; run the command with sudo")?;
+    Ok(skip::check_tools("ip nsenter nft")?)
 }
 
 /// Returns the IP address of the host with this index in its namespace.
@@ -408,10 +400,6 @@ mod tests {
 
     #[test]
     fn a_cut_keeps_hosts_apart_until_it_heals() {
-        if !nix::unistd::Uid::effective().is_root() {
-            // Network namespaces need root, so there is nothing to test without it.
-            return;
-        }
         let fabric = Fabric::new(Network::Namespaces, &format!("ptfab{:x}", std::process::id())).unwrap();
         for host in 0..2 {
             fabric.add_host(host).unwrap();

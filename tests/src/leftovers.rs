@@ -15,8 +15,12 @@ use std::time::Duration;
 use crate::process::{ProcessId, processes_below};
 use crate::{fabric, process};
 
-/// Parent directory of all test runs. It is short because a Unix socket path is limited to 107 bytes.
-pub const RUNS_DIR: &str = "/tmp/pool-tests";
+/// Returns the parent directory of this user's test runs. It is short because a Unix socket path is limited to 107 bytes.
+#[must_use]
+pub fn runs_dir() -> PathBuf {
+    let user = nix::unistd::geteuid();
+    if user.is_root() { "/tmp/pool-tests".into() } else { format!("/tmp/pool-tests-{user}").into() }
+}
 
 /// Maximum time to wait for a process to exit after its files were closed.
 const DEATH_DEADLINE: Duration = Duration::from_secs(60);
@@ -96,7 +100,7 @@ pub fn remove_run(dir: &Path) {
 
 /// Removes the symlinks into a test run's directory that its daemons created to shorten paths.
 fn remove_links_to(dir: &Path) {
-    for link in process::LINKS.iter().flat_map(fs::read_dir).flatten().flatten() {
+    for link in process::link_dirs().iter().flat_map(fs::read_dir).flatten().flatten() {
         if fs::read_link(link.path()).is_ok_and(|target| target.starts_with(dir)) {
             fs::remove_file(link.path()).ok();
         }

@@ -17,8 +17,6 @@
 //! The harness deliberately has no mocks, no async code and no client library: the command line is the interface under
 //! test.
 
-#[cfg(feature = "machine")]
-pub mod api;
 pub mod artefact_cache;
 pub mod binaries;
 pub mod clock;
@@ -36,8 +34,6 @@ pub mod host;
 pub mod huge_pages;
 pub mod leftovers;
 pub mod links;
-#[cfg(feature = "machine")]
-pub mod machine;
 pub mod metrics;
 pub mod nbd;
 pub mod output;
@@ -62,7 +58,8 @@ pub use output::Output;
 pub use pool::{Injection, MemoryVerification, Pool, PoolBuilder, Timing};
 pub use process::{ProcessId, VmProcess};
 pub use running::Running;
-pub use servers::{oidc, programs, proxy, registry, s3, web};
+pub use servers::{oidc, proxy, registry, s3, web};
+pub use skip;
 pub use turn::{alone, in_turn};
 pub use vms::VmSpec;
 pub use wait::wait_until;

@@ -67,6 +67,7 @@ impl Output {
 pub fn run(command: &mut Command, deadline: Duration) -> Result<Output> {
     use std::os::unix::process::ExitStatusExt;
     let shown = show(command);
+    check_tools(command)?;
     let start = Instant::now();
     let mut child = command
         .stdin(Stdio::null())
@@ -88,6 +89,13 @@ pub fn run(command: &mut Command, deadline: Duration) -> Result<Output> {
     let status = ended.with_context(|| format!("it printed: {stdout}\n{stderr}"))?;
     let code = status.code().unwrap_or_else(|| 128 + status.signal().unwrap_or(0));
     Ok(Output { command: shown, code, stdout, stderr, took: start.elapsed() })
+}
+
+/// Skips the calling test if a known tool is missing: the command's program, or one in the script that it runs.
+fn check_tools(command: &Command) -> Result<()> {
+    let program = command.get_program().to_string_lossy();
+    let script = if ["sh", "bash", "unshare"].contains(&&*program) { show(command).into() } else { program };
+    Ok(skip::check_tools(&script)?)
 }
 
 /// Formats a command and its arguments as one line.

@@ -102,6 +102,14 @@ impl ProcessId {
         self.memory_field("status", "VmRSS:")
     }
 
+    /// Returns the resident memory without mapped files and shared memory, in bytes.
+    ///
+    /// # Errors
+    /// Fails if the process has exited.
+    pub fn anonymous_bytes(self) -> Result<u64> {
+        self.memory_field("status", "RssAnon:")
+    }
+
     /// Returns the highest resident set size so far, in bytes.
     ///
     /// # Errors
@@ -304,14 +312,16 @@ fn process_dir(pid: i32) -> Option<PathBuf> {
 }
 
 /// Directories in which daemons create symlinks to data directories whose paths are too long for Unix sockets.
-pub(crate) const LINKS: [&str; 2] = ["/run/poold", "/tmp/poold-0"];
+pub(crate) fn link_dirs() -> [String; 2] {
+    ["/run/poold".to_owned(), format!("/tmp/poold-{}", nix::unistd::geteuid())]
+}
 
-/// If `path` starts with a symlink in one of the [`LINKS`] directories, resolves that symlink; otherwise returns `path`
+/// If `path` starts with a symlink in one of the [`link_dirs`], resolves that symlink; otherwise returns `path`
 /// unchanged.
 fn resolve_short_link(path: &Path) -> PathBuf {
     let mut parts = path.components();
     let link: PathBuf = parts.by_ref().take(4).collect();
-    let is_short = LINKS.iter().any(|links| link.parent() == Some(Path::new(links)));
+    let is_short = link_dirs().iter().any(|links| link.parent() == Some(Path::new(links)));
     match is_short.then(|| fs::read_link(link)) {
         Some(Ok(target)) => target.join(parts.as_path()),
         _ => path.to_owned(),

@@ -10,17 +10,20 @@ use std::time::Instant;
 /// Lock file shared by all test binaries and by chaos runs. A process holds the lock while it has a pool.
 const LOCK_FILE: &str = "/tmp/pool-tests.lock";
 
-/// Environment variable with the number of pools that may run at a time, if more than two.
+/// Environment variable with the number of pools that may run at a time. The default is one for each core.
 pub const POOLS_VARIABLE: &str = "POOL_TESTS_POOLS";
 
 /// Environment variable that names a file to which each test appends a line `SECONDS NAME`. The time excludes the wait
 /// for its turn.
 pub const TIMES_VARIABLE: &str = "POOL_TESTS_TIMES";
 
+/// Limit of the default number of pools, which share one disk however many cores the machine has.
+const POOLS_DEFAULT_MAX: usize = 8;
+
 /// Maximum number of test pools that this process runs at the same time.
 static POOLS: LazyLock<usize> = LazyLock::new(|| match std::env::var(POOLS_VARIABLE) {
     Ok(text) => text.parse().ok().filter(|pools| *pools >= 2).expect("POOL_TESTS_POOLS is at least 2"),
-    Err(_) => 2,
+    Err(_) => std::thread::available_parallelism().map_or(2, |cores| cores.get().clamp(2, POOLS_DEFAULT_MAX)),
 });
 
 static TURNS: Turns = Turns { held: Mutex::new(Held { pools: 0, machine: None }), given_up: Condvar::new() };
@@ -57,7 +60,8 @@ impl Turns {
             held = self.given_up.wait(held).unwrap_or_else(PoisonError::into_inner);
         }
         if held.machine.is_none() {
-            let file = File::options().create(true).append(true).open(LOCK_FILE);
+            // The file may belong to another user, and reading is enough to lock it.
+            let file = File::open(LOCK_FILE).or_else(|_| File::create(LOCK_FILE));
             let file = file.expect("the lock file can be opened");
             let locked = Flock::lock(file, FlockArg::LockExclusive).map_err(|(_, error)| error);
             held.machine = Some(locked.expect("flock works"));
@@ -101,8 +105,7 @@ pub fn alone() -> Turn {
     TURNS.take(*POOLS)
 }
 
-/// Waits until this test may start a pool. At most one other test of the same process runs concurrently, unless
-/// [`POOLS_VARIABLE`] allows more.
+/// Waits until this test may start a pool. [`POOLS_VARIABLE`] limits the number of concurrent pools.
 ///
 /// # Panics
 /// Panics if the lock file can't be created or locked.

@@ -152,6 +152,7 @@ impl Pool {
     /// # Errors
     /// Fails if `poolctl` fails.
     pub fn start_vm(&self, name: &str, host: Option<&str>) -> Result<()> {
+        skip::check(skip::Need::Kvm)?;
         let mut arguments = vec!["vm", "start", name];
         arguments.extend(host.map(|host| ["--host", host]).into_iter().flatten());
         self.json(&arguments).map(drop)

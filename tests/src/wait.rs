@@ -58,7 +58,6 @@ pub fn wait_for(deadline: Duration, what: &str, mut holds: impl FnMut() -> Resul
 ///
 /// # Panics
 /// Panics after `deadline`, with a message that includes `what`.
-#[cfg(feature = "machine")]
 pub async fn until<T, F: Future<Output = Option<T>>>(
     deadline: Duration,
     what: &str,

@@ -82,13 +82,10 @@ mod tests {
     use super::*;
     use std::os::unix::fs::{FileExt, MetadataExt};
 
-    /// Skipped if the process is not allowed to create a tmpfs; fails if root is refused.
     #[test]
     fn a_file_of_its_own_file_system_holds_what_is_written() {
-        let Ok(file) = make() else {
-            assert!(!nix::unistd::geteuid().is_root(), "root is refused: {:?}", make().err());
-            return;
-        };
+        skip::require(skip::Need::Root);
+        let file = make().unwrap();
         file.set_len(64 << 20).unwrap();
         file.write_all_at(&[7; 1 << 16], 8 << 20).unwrap();
         let mut page = [0; 4096];

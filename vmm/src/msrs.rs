@@ -10,8 +10,8 @@
 //! A host that has a guest's features therefore accepts all of its MSRs, whatever else its CPU or kernel offers. Older
 //! releases send more MSRs, which the target drops.
 
-use crate::cpu::{MSR_ARCH_CAPABILITIES, word_of};
 use kvm_bindings::{kvm_cpuid_entry2, kvm_msr_entry};
+use kvm_host::cpuid::{MSR_ARCH_CAPABILITIES, word_of};
 use kvm_ioctls::{Cap, MsrFilterDefaultAction, MsrFilterRange, MsrFilterRangeFlags, VmFd};
 use std::ops::RangeInclusive;
 use types::cpu::Register::{self, Eax, Ebx, Ecx, Edx};

@@ -184,7 +184,8 @@ mod tests {
     fn memory_that_is_taken_keeps_its_content_and_no_other_is_taken() {
         let memory = Arc::new(Memory::new(ByteCount(8 * CHUNK_BYTES as u64 + 4096)).unwrap());
         let Some(ahead) = MemoryPrefaulter::of(memory.clone()) else {
-            return assert!(!nix::unistd::geteuid().is_root(), "root has no large pieces");
+            skip::require(skip::Need::Root);
+            panic!("root has no large pieces");
         };
         let piece = |at: u64| PageIndex(at * CHUNK_PAGES);
         let resident = |pages| memory.resident(pages).unwrap();

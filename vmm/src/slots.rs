@@ -99,6 +99,7 @@ mod tests {
 
     #[test]
     fn a_machine_whose_writes_are_logged_does_not_move_by_that() {
+        skip::require(skip::Need::Kvm);
         let vm = Arc::new(host::kvm().unwrap().create_vm().unwrap());
         let memory =
             Memory::with_hotplug_region(ByteCount(MIB), ByteCount(129 * MIB), MemoryPages::Small).unwrap();

@@ -58,6 +58,16 @@ pub fn cargo(arguments: &[&str]) -> Command {
     command
 }
 
+/// Returns the output of a git command in the workspace, or `None` if it fails.
+pub fn git(arguments: &[&str]) -> Option<String> {
+    let root = workspace_dir();
+    let mut git = Command::new("git");
+    // Set `safe.directory`, because the tests may run as root in a repository that belongs to another user.
+    git.args(["--no-optional-locks", "-c", &format!("safe.directory={}", root.display())]);
+    let output = git.args(arguments).current_dir(root).output().ok().filter(|it| it.status.success())?;
+    Some(String::from_utf8_lossy(&output.stdout).trim().to_owned())
+}
+
 /// Runs a command with inherited output, and fails if it exits unsuccessfully.
 pub fn run(command: &mut Command) -> Result<()> {
     let program = command.get_program().to_string_lossy().into_owned();
@@ -79,6 +89,15 @@ pub fn is_prebuilt() -> bool {
 pub fn programs(profile: Profile) -> Result<PathBuf> {
     let packages = if profile == Profile::Release { &RELEASED_PACKAGES[..] } else { &ALL_PACKAGES };
     build(profile, packages, &[PROGRAMS])
+}
+
+/// Builds only these programs of the development build, and the probe guest; returns the directory of the programs.
+pub fn selected(programs: &[&str]) -> Result<PathBuf> {
+    build(
+        Profile::Dev,
+        &["--workspace"],
+        &programs.iter().flat_map(|name| ["--bin", name]).collect::<Vec<_>>(),
+    )
 }
 
 fn build(profile: Profile, packages: &[&str], targets: &[&str]) -> Result<PathBuf> {
@@ -108,8 +127,8 @@ pub fn csi_driver(profile: Profile) -> Result<PathBuf> {
 /// Builds the `pool-load` load generator and returns its path.
 pub fn load_program(profile: Profile) -> Result<PathBuf> {
     // Build it together with the released packages, so that it reuses their libraries.
-    let packages = [&RELEASED_PACKAGES[..], &["-p", "tests"]].concat();
-    Ok(build(profile, &packages, &["--features", "load", "--bin", "pool-load"])?.join("pool-load"))
+    let packages = [&RELEASED_PACKAGES[..], &["-p", "test-clients"]].concat();
+    Ok(build(profile, &packages, &["--bin", "pool-load"])?.join("pool-load"))
 }
 
 /// Sets the environment variable that tells the test harness in `command` that all programs are already built.

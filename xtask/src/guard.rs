@@ -4,11 +4,10 @@
 //! The guard holds the read end of a pipe. The kernel closes the write end when xtask exits, whatever the cause.
 
 use crate::build;
-use ::tests::leftovers::{self, RUNS_DIR};
+use ::tests::leftovers::{self, runs_dir};
 use ::tests::{ProcessId, Running};
 use anyhow::{Context, Result};
 use std::os::unix::process::CommandExt as _;
-use std::path::Path;
 use std::process::{Command, Stdio};
 
 /// Name of the hidden subcommand that the guard process runs.
@@ -34,6 +33,6 @@ pub fn run() {
     // If the parent process still exists, wait for it to exit and then remove its leftovers.
     let parent = nix::unistd::getppid().as_raw();
     if let Some(parent) = ProcessId::of(parent) {
-        leftovers::collect_after(std::io::stdin(), parent, Path::new(RUNS_DIR));
+        leftovers::collect_after(std::io::stdin(), parent, &runs_dir());
     }
 }

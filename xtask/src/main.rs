@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!  demo ─┐                      ┌─ tests::Pool: real daemons on loopback addresses
-//!  test ─┼─▶ machine: installs  ├─ cargo: fmt, clippy, build, test
+//!  test ─┼─▶ install: adds      ├─ cargo: fmt, clippy, build, test
 //!  chaos ┘   missing tools      └─ tidy: rules that no compiler checks
 //! ```
 //!
@@ -16,12 +16,11 @@ mod build;
 mod containers;
 mod demo;
 mod guard;
+mod install;
 mod lab;
 mod machine;
 mod package;
 mod released;
-#[path = "../../poold/host/src/check/speed.rs"]
-mod speed;
 mod test;
 mod tidy;
 mod together;
@@ -53,7 +52,7 @@ enum Command {
         #[arg(long, conflicts_with = "debian")]
         keep: bool,
     },
-    /// Runs the format check, lints, tidy, all tests, a short chaos campaign and the quick lab scenarios
+    /// Runs the unit tests, the simulations and the main end-to-end tests; with --full, the whole check
     Test(test::Options),
     /// Runs one step of the check for `test`
     #[command(name = test::STEP_COMMAND, hide = true)]
@@ -126,6 +125,8 @@ enum Command {
 }
 
 fn main() -> Result<ExitCode> {
+    // SAFETY: no other thread exists yet.
+    unsafe { std::env::set_var("PATH", skip::tools::search_path()) };
     match Arguments::parse().command {
         Command::Demo { keep: true, .. } => demo::keep()?,
         Command::Demo { debian: true, .. } => demo::debian::run()?,
@@ -134,7 +135,6 @@ fn main() -> Result<ExitCode> {
         Command::Test(options) => test::run(&options)?,
         Command::TestStep { name } => test::run_step(&name)?,
         Command::Build { release } => {
-            machine::prepare_build()?;
             build::programs(if release { build::Profile::Release } else { build::Profile::Dev })?;
         }
         Command::Package { csi: true, dev, .. } => {

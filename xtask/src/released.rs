@@ -3,36 +3,81 @@
 //! - `check`: the data of a released pool whose hosts were killed opens without loss.
 //! - `mixed`: hosts running a release and hosts running the current version work in one pool, as during an upgrade.
 //! - `interface`: programs written against a release's commands, values, metrics and settings still work.
+//!
+//! The last two need KVM and the release's programs, which the script `unpack-programs` finds or builds.
 
 use crate::build;
 use ::tests::binaries::workspace_dir;
-use anyhow::Result;
+use ::tests::skip::{self, Need};
+use anyhow::{Context as _, Result, bail};
 use std::path::Path;
 use std::process::Command;
 
-/// Commit hashes of releases 0.1 and 0.2.
-const OLDER: &str = "c9ed305";
-const NEWEST: &str = "d682a4e8";
+/// Commit hashes of releases 0.1, 0.2 and 0.3.
+const RELEASES: [&str; 3] = ["c9ed305", "d682a4e8", "8b646838"];
 
-/// The compatibility scripts that start VMs and therefore need KVM.
-const NEED_KVM: [&str; 2] = ["mixed", "interface"];
+/// The releases whose programs only the long check runs, and the others.
+const OLDER: &[&str] = RELEASES.split_at(1).0;
+const RECENT: &[&str] = RELEASES.split_at(1).1;
 
-/// Checks that the binaries in `programs` can open the stored pool data of all earlier releases. With KVM, also runs
-/// them together with the newest release.
+/// Exit code of `unpack-programs` for programs that are neither given nor cached.
+const NOT_FOUND: i32 = 3;
+
+/// Checks that the binaries in `programs` can open the stored pools of all releases. With KVM, also runs them together
+/// with each `RECENT` release whose programs are available.
 pub fn run(programs: &Path, has_kvm: bool) -> Result<()> {
-    for release in [OLDER, NEWEST] {
-        script("check", release, programs)?;
+    let mut available = Vec::new();
+    for &release in RECENT {
+        if has_kvm && has_programs(release)? {
+            available.push(release);
+            continue;
+        }
+        for name in ["mixed", "interface"] {
+            let need = if has_kvm { Need::ReleasedPrograms } else { Need::Kvm };
+            skip::record(&format!("released::{name}::{release}"), need);
+        }
     }
-    NEED_KVM.iter().filter(|_| has_kvm).try_for_each(|name| script(name, NEWEST, programs))
+    run_scripts(programs, [("check", &RELEASES), ("mixed", &available), ("interface", &available)])
 }
 
-/// Runs the compatibility tests between the binaries in `programs` and the `OLDER` release.
+/// Runs the binaries in `programs` together with each release that [`run`] leaves out. Builds missing releases.
 pub fn run_older(programs: &Path) -> Result<()> {
-    NEED_KVM.iter().try_for_each(|name| script(name, OLDER, programs))
+    let mut releases = OLDER.to_vec();
+    for &release in RECENT {
+        if !has_programs(release)? {
+            releases.push(release);
+        }
+    }
+    for release in &releases {
+        build::run(script("unpack-programs").args(["--build", release]))?;
+    }
+    run_scripts(programs, [("mixed", &releases), ("interface", &releases)])
 }
 
-fn script(name: &str, release: &str, programs: &Path) -> Result<()> {
-    let path = workspace_dir().join("tests/released").join(name);
+fn has_programs(release: &str) -> Result<bool> {
+    let status = script("unpack-programs").arg(release).status().context("start unpack-programs")?;
+    match status.code() {
+        Some(0) => Ok(true),
+        Some(NOT_FOUND) => Ok(false),
+        _ => bail!("`unpack-programs {release}` failed ({status})"),
+    }
+}
+
+/// Runs the scripts concurrently. Each has its own fixed loopback addresses, so it takes its releases in sequence.
+fn run_scripts<const N: usize>(programs: &Path, scripts: [(&str, &[&str]); N]) -> Result<()> {
     let placeholder = ::tests::preload::kvm_placeholder(programs)?;
-    build::run(Command::new(path).arg(programs).env("RELEASE", release).envs(placeholder))
+    let run = &|name: &str, release: &str| {
+        build::run(script(name).arg(programs).env("RELEASE", release).envs(placeholder.clone()))
+            .with_context(|| format!("RELEASE={release}"))
+    };
+    std::thread::scope(|scope| {
+        let threads = scripts.map(|(name, releases)| {
+            scope.spawn(move || releases.iter().try_for_each(|release| run(name, release)))
+        });
+        threads.into_iter().try_for_each(|thread| thread.join().expect("running a script does not panic"))
+    })
+}
+
+fn script(name: &str) -> Command {
+    Command::new(workspace_dir().join("tests/released").join(name))
 }

@@ -3,7 +3,7 @@
 use crate::client::{Client, REPOSITORY, folder};
 use crate::source::Vm;
 use backup_protocol::{Event, FailureKind, FileQuery, PIECE_BYTES, Request};
-use std::{fs, process::Command};
+use std::fs;
 
 #[test]
 fn files_are_read_except_for_those_whose_data_is_lost() {
@@ -12,7 +12,8 @@ fn files_are_read_except_for_those_whose_data_is_lost() {
         ([1, 2].map(|seed| Vm::large(1, seed).0[0].piece(0)).concat(), work.path().join("image"));
     fs::write(root.path().join("data"), &content).unwrap();
     fs::write(root.path().join("other"), "intact").unwrap();
-    let output = Command::new("mkfs.ext4").arg("-d").args([root.path(), &image]).arg("12M").output().unwrap();
+    let output =
+        skip::command("mkfs.ext4").arg("-d").args([root.path(), &image]).arg("12M").output().unwrap();
     assert!(output.status.success(), "{output:?}");
     let mut vm = Vm::large(3, 1).with_disk(PIECE_BYTES, []);
     vm.0[0].image = Some(fs::read(image).unwrap());

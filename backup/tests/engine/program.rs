@@ -25,6 +25,7 @@ fn missing_folder_fails_each_request() {
 #[test]
 fn full_target_keeps_its_backups_and_is_usable_after_pruning() {
     let directory = tempfile::tempdir().unwrap();
+    skip::require(skip::Need::Root);
     let mut command = Command::new("unshare");
     command
         .args(["--mount", "sh", "-c", r#"mount -t tmpfs -o size=6m tmpfs "$1" && exec "$0""#, PROGRAM])

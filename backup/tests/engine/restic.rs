@@ -4,10 +4,11 @@ use crate::client::{Client, KEY, REPOSITORY, folder};
 use crate::damage::flip_large_files;
 use crate::source::Vm;
 use backup_protocol::PIECE_BYTES;
-use std::{fs, io::Write as _, os::unix::fs::FileExt as _, path::Path, process::Command};
+use std::{fs, os::unix::fs::FileExt as _, path::Path, process::Command};
 
 /// Runs a script in a folder whose subfolder `target` is the target, and returns its output.
 fn shell(directory: &Path, script: &str) -> String {
+    skip::require_tools(script);
     let mut command = Command::new("bash");
     command.args(["-eo", "pipefail", "-c", script]).current_dir(directory);
     let repository = format!("target/{REPOSITORY}");
@@ -22,20 +23,17 @@ fn shell(directory: &Path, script: &str) -> String {
     String::from_utf8(output.stdout).unwrap()
 }
 
-fn start() -> Option<(tempfile::TempDir, Client)> {
-    if Command::new("restic").arg("version").output().is_err() {
-        writeln!(std::io::stderr(), "skipped: restic is not installed").ok();
-        return None;
-    }
+fn start() -> (tempfile::TempDir, Client) {
+    skip::require_tools("restic");
     let directory = tempfile::tempdir().unwrap();
     let target = directory.path().join("target");
     fs::create_dir(&target).unwrap();
-    Some((directory, Client::program(folder(&target))))
+    (directory, Client::program(folder(&target)))
 }
 
 #[test]
 fn restic_checks_and_restores_a_repaired_backup() {
-    let Some((directory, mut client)) = start() else { return };
+    let (directory, mut client) = start();
     let vm = Vm::small(&[]).with_disk(300 * PIECE_BYTES + 512, [(8, 1), (300, 2)]).with_disk(PIECE_BYTES, []);
     let id = client.save(&vm, vm.full());
     flip_large_files(directory.path());
@@ -67,7 +65,7 @@ fn restic_checks_and_restores_a_repaired_backup() {
 
 #[test]
 fn both_programs_prune_the_same_repository() {
-    let Some((directory, mut client)) = start() else { return };
+    let (directory, mut client) = start();
     let [first, second, third] = [[1, 2, 3], [1, 2, 4], [1, 5, 4]].map(|seeds| Vm::small(&seeds));
     let oldest = client.save(&first, first.full());
     let parent = client.save(&second, second.since(oldest, &first));

@@ -22,7 +22,7 @@ fn location(server: &S3Server) -> Location {
 }
 
 fn servers() -> impl Iterator<Item = S3Server> {
-    [S3Server::garage, S3Server::minio].into_iter().filter_map(|start| start())
+    [S3Server::garage, S3Server::minio].into_iter().map(|start| start())
 }
 
 /// Connects, and stores a first backup.
@@ -107,7 +107,7 @@ fn overfill(server: &S3Server) {
 #[test]
 #[ignore = "starts a server: `cargo xtask test --long`"]
 fn garage_reaches_its_quota() {
-    let Some(server) = S3Server::garage() else { return };
+    let server = S3Server::garage();
     server.set_quota(Some(100 << 20)).unwrap();
     overfill(&server);
 }
@@ -115,7 +115,7 @@ fn garage_reaches_its_quota() {
 #[test]
 #[ignore = "starts a server: `cargo xtask test --long`"]
 fn minio_fills_its_disk() {
-    let Some(mut server) = S3Server::minio() else { return };
+    let mut server = S3Server::minio();
     server.kill();
     let (data, none) = (server.data_directory(), None::<&str>);
     unshare(CloneFlags::CLONE_NEWNS).unwrap();

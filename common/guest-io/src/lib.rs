@@ -9,7 +9,6 @@
 //! The crate depends on no hypervisor. Network functions are in the crate `guest-net`.
 
 mod block;
-mod boot;
 mod bus;
 mod console;
 mod port;
@@ -18,7 +17,6 @@ pub mod serials;
 pub mod tap;
 
 pub use block::{BlockBackend, BlockCompletion, BlockError, FillData, TRANSFER_BYTES_MAX};
-pub use boot::GuestDisk;
 pub use bus::{DISKS_MAX, DevicePlugState, DevicePosition, MachineBus, NICS_MAX, PciPositions};
 pub use console::{ConsoleHistory, ConsoleRing};
 pub use port::{PortFull, PortLink};

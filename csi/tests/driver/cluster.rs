@@ -9,7 +9,7 @@ use std::time::Duration;
 use tests::debian::systems;
 use tests::fabric::{in_namespace, ip};
 use tests::guest::serial::{Guest, Login};
-use tests::{Pool, Running, output, programs, wait_until};
+use tests::{Pool, Running, output, wait_until};
 
 pub const NODE: &str = "node1";
 const SERVER: &str = "10.7.0.254";
@@ -22,7 +22,7 @@ const CONTROLLERS: &str = "attachdetach,daemonset,persistentvolume-binder,pvc-pr
 
 /// Returns a program of the same release as the API server.
 fn program(name: &str) -> Result<PathBuf> {
-    Ok(programs::find("kube-apiserver").context("install micromamba or Kubernetes")?.with_file_name(name))
+    Ok(skip::tools::find("kube-apiserver").context("install micromamba or Kubernetes")?.with_file_name(name))
 }
 
 pub struct Cluster {

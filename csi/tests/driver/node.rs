@@ -20,9 +20,8 @@ fn sh(script: &str) -> Result<String> {
 
 /// Runs a test on a thread with its own mounts, which end with it. It needs root.
 fn on_a_node(test: fn(&mut Driver) -> Result<()>) -> Result<()> {
-    if !nix::unistd::Uid::effective().is_root() {
-        return Ok(());
-    }
+    skip::require(skip::Need::Root);
+    skip::require_tools("mkfs.ext4 mkfs.xfs");
     let isolated = move || {
         unshare(CloneFlags::CLONE_NEWNS)?;
         sh("mount --make-rprivate /; mount -t tmpfs none /sys/block; mount -t tmpfs none /run")?;

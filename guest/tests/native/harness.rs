@@ -38,6 +38,7 @@ pub struct Disks(tempfile::TempDir);
 impl Disks {
     /// Builds a BusyBox image, which the shell script `changes` adapts.
     pub fn new(changes: &str) -> Self {
+        skip::require(skip::Need::Root);
         let disks = Self(tempfile::tempdir().unwrap());
         disks.host(&format!(
             "mkdir -p image/bin image/etc image/root; cd image; cp /bin/busybox bin; ln -s busybox bin/sh
@@ -50,6 +51,7 @@ impl Disks {
 
     /// Runs a shell script in the folder, and returns its output.
     pub fn host(&self, line: &str) -> Vec<u8> {
+        skip::require_tools(line);
         let output = Command::new("sh").args(["-ec", line]).current_dir(&self.0).output().unwrap();
         assert!(output.status.success(), "{line}: {output:?}");
         output.stdout

@@ -25,6 +25,7 @@ mod firmware;
 mod fs;
 mod fstab;
 mod grub;
+mod guest_disk;
 mod inspect;
 mod kernel;
 mod loader;
@@ -45,6 +46,7 @@ pub use error::DiskBootError;
 pub use filesystem::{FileSystem, PathKind, Sectors};
 pub use firmware::{FirmwareBoot, firmware_boot};
 pub use grub::FileLocation;
+pub use guest_disk::GuestDisk;
 pub use inspect::{Bootable, Obstacle, Verdict, inspect};
 pub use kernel::Processor;
 

@@ -6,7 +6,6 @@ use std::fs::File;
 use std::io::{Cursor, Write as _};
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::sync::Arc;
 
 /// UUID of the file systems that these helpers create.
@@ -147,13 +146,10 @@ pub fn prototype(root: &Root) -> tempfile::NamedTempFile {
 /// Runs a program, also if it is in `/usr/sbin` and not on `PATH`, and returns its output.
 pub fn run(command: &[&str]) -> String {
     let (program, arguments) = command.split_first().unwrap();
-    let place = format!("/usr/sbin/{program}");
-    let mut command = Command::new(if Path::new(&place).exists() { &place } else { *program });
+    let mut command = skip::command(program);
     // `mkfs.xfs` creates file systems below 300 MiB only if these test variables are set.
     let command = command.args(arguments).envs([("TEST_DIR", "1"), ("TEST_DEV", "1"), ("QA_CHECK_FS", "1")]);
-    let output = command.output().unwrap_or_else(|error| {
-        panic!("{program}: {error}; Debian has it in e2fsprogs, xfsprogs, btrfs-progs or lvm2")
-    });
+    let output = command.output().unwrap();
     let text = String::from_utf8_lossy(&output.stdout).into_owned();
     assert!(output.status.success(), "{program}: {text}{}", String::from_utf8_lossy(&output.stderr));
     text

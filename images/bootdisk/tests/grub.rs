@@ -374,6 +374,7 @@ fn by_grub(files: &Files) -> String {
     std::os::unix::fs::symlink(MODULES, folder.path().join("x86_64-emu")).unwrap();
     std::fs::write(folder.path().join("grub.cfg"), format!("{DRIVER}{}", files.menu)).unwrap();
     std::fs::write(folder.path().join("extra.cfg"), &files.extra).unwrap();
+    skip::require_tools("grub-emu");
     let mut command = Command::new("timeout");
     command.args(["20", "grub-emu", "-d"]).arg(folder.path()).stdin(Stdio::null());
     let output = command.output().expect("timeout is part of every Debian (coreutils)");

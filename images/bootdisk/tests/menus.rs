@@ -16,7 +16,6 @@ use memory::{Memory, uuid};
 use std::collections::BTreeMap;
 use std::io::{Read as _, Seek as _};
 use std::path::Path;
-use std::process::Command;
 use std::sync::{Arc, Mutex};
 
 const MIB: usize = 1 << 20;
@@ -200,8 +199,7 @@ impl Image {
             std::fs::write(path, if is_menu { menu() } else { content.to_vec() }).unwrap();
         }
         image.as_file().set_len(SYSTEM_BYTES as u64).unwrap();
-        let place = "/usr/sbin/mke2fs";
-        let mut command = Command::new(if Path::new(place).exists() { place } else { "mke2fs" });
+        let mut command = skip::command("mke2fs");
         command.args(["-q", "-F", "-t", "ext4", "-O", "^has_journal", "-U", &uuid(system.number)]);
         command.args(["-L", system.label.as_deref().unwrap_or_default(), "-d"]);
         let output = command.arg(folder.path()).arg(image.path()).output();

@@ -4,13 +4,12 @@
 //! two versions of an image.
 
 use crate::checksums::{self, Checksum};
-use crate::dial::Dial;
 use crate::entry::{Signature, System};
-use crate::http::{FileResponse, Http, HttpError, RedirectPolicy};
 use crate::local_image::{self, LocalImage, hash_into};
 use crate::proof::Proof;
 use crate::signature::{Gpgv, SignatureError, SignatureVerifier, SignedText};
 use nix::sys::statvfs::fstatvfs;
+use pool_http::{Dial, FileResponse, Http, HttpError, RedirectPolicy};
 use ring::digest::Context;
 use std::fs::{File, TryLockError};
 use std::io::{self, Seek as _, SeekFrom, Write as _};

@@ -2,7 +2,7 @@
 
 use crate::checksums::Checksum;
 use crate::fetch::{ATTEMPTS_MAX, Fetcher};
-use crate::http::{HttpError, RedirectPolicy};
+use pool_http::{HttpError, RedirectPolicy};
 use ring::digest::Context;
 use serde::{Deserialize, Serialize};
 use std::io;

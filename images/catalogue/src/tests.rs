@@ -1,8 +1,8 @@
 //! Download tests against a local server that simulates both correct and faulty behaviour.
 
-use crate::dial::{Connection, Dial, DialError, Dialing, Resolver, connect_via_proxy};
-use crate::proxy::{Proxy, ProxySettings};
-use crate::{Catalogue, FetchError, Fetcher, HttpError, LocalImage, Proof, System};
+use crate::{Catalogue, FetchError, Fetcher, LocalImage, Proof, System};
+use pool_http::proxy::{Proxy, ProxySettings};
+use pool_http::{Connection, Dial, DialError, Dialing, HttpError, Resolver, connect_via_proxy};
 use ring::digest::{SHA256, SHA512, digest};
 use std::net::TcpListener;
 use std::path::Path;
@@ -272,8 +272,9 @@ impl Signer {
 
     fn gpg(&self, arguments: &[&str], input: &[u8]) -> Vec<u8> {
         use std::io::Write as _;
-        use std::process::{Command, Stdio};
-        let mut gpg = Command::new("gpg");
+        use std::process::Stdio;
+        skip::require_tools("gpg-agent gpgv");
+        let mut gpg = skip::command("gpg");
         gpg.arg("--homedir").arg(self.0.path()).args(["--batch", "--quiet", "--pinentry-mode", "loopback"]);
         let gpg = gpg.args(arguments).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
         let mut child = gpg.spawn().expect("gpg makes the signatures of this test (Debian's package gpg)");

@@ -94,7 +94,7 @@ mod tests {
     fn cd() -> Vec<u8> {
         let folder = tempfile::tempdir().unwrap();
         std::fs::write(folder.path().join("loader"), vec![7; 1 << 20]).unwrap();
-        let mut xorriso = std::process::Command::new("xorriso");
+        let mut xorriso = skip::command("xorriso");
         xorriso.args(["-as", "mkisofs", "-b", "loader", "-no-emul-boot"]).arg(folder.path());
         xorriso.output().unwrap().stdout
     }

@@ -90,6 +90,7 @@ fn delta(path: &Path, parent: Source) -> Result<Source, ImageError> {
 fn a_delta_disk_shows_its_parent_except_where_it_has_data_or_zeros() {
     let root = tempfile::tempdir().unwrap();
     let run = |line: &str| {
+        skip::require_tools(line);
         assert!(Command::new("sh").args(["-c", line]).current_dir(root.path()).status().unwrap().success());
     };
     fs::write(root.path().join("base.raw"), disk(&[(0, 1), (1 << 20, 1), (2 << 20, 1)])).unwrap();

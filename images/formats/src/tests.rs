@@ -15,7 +15,7 @@ use tempfile::TempDir;
 const SIZE: usize = (5 << 20) + 1536;
 
 fn qemu_img(arguments: &[&str]) {
-    let done = Command::new("qemu-img").args(arguments).output().unwrap();
+    let done = skip::command("qemu-img").args(arguments).output().unwrap();
     assert!(done.status.success(), "qemu-img {arguments:?}: {}", String::from_utf8_lossy(&done.stderr));
 }
 
@@ -526,7 +526,7 @@ fn an_increment_of_a_huge_disk_keeps_what_its_clusters_have_from_the_base() {
         let mut found = vec![7; 8192];
         source.disk.read(at, &mut found).unwrap();
         assert!(found == expected, "at {at}");
-        let mut command = Command::new("qemu-io");
+        let mut command = skip::command("qemu-io");
         command.args(["-r", "-f", "qcow2"]).arg(&top);
         for (half, pattern) in [(at, expected[0]), (at + 4096, expected[4096])] {
             command.args(["-c", &format!("read -P {pattern} {half} 4096")]);

@@ -82,7 +82,7 @@ fn mbr(head: &[u8]) -> Option<u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::{fs::File, path::Path, process::Command};
+    use std::{fs::File, path::Path};
 
     /// Runs the truncation check on a disk image as if the file were `len` bytes long.
     fn check_at(path: &Path, len: u64) -> Result<(), ImageError> {
@@ -105,8 +105,7 @@ mod tests {
         let disk = root.path().join("disk");
         for kind in ["ext2", "ext4"] {
             File::create(&disk).unwrap().set_len(8 << 20).unwrap();
-            let made =
-                Command::new("/sbin/mke2fs").args(["-q", "-F", "-t", kind]).arg(&disk).status().unwrap();
+            let made = skip::command("mke2fs").args(["-q", "-F", "-t", kind]).arg(&disk).status().unwrap();
             assert!(made.success());
             check_at(&disk, 8 << 20).unwrap();
             assert!(matches!(check_at(&disk, 7 << 20), Err(ImageError::EndsEarly { .. })), "{kind}");

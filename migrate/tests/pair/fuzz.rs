@@ -23,8 +23,8 @@ use migrate::{
     },
 };
 use rand::Rng;
+use sim_core::random::Random;
 use std::time::Duration;
-use storage::simulation::random::Random;
 use types::{MigrationId, PageIndex, Sequence, VmId, VolumeId};
 
 const PAGES: u64 = 96;

@@ -20,11 +20,11 @@ mod world;
 use migrate::{Outcome, PageSupply, Policy, Proof, SourcePhase, TargetPhase};
 use plan::{Decision, Fault, FirstToHear, Mishap, MishapKind, Plan};
 use rand::Rng;
+use sim_core::random::Random;
 use std::{
     sync::{Arc, atomic::Ordering},
     time::Duration,
 };
-use storage::simulation::random::Random;
 use support::ModelGuest;
 use world::World;
 

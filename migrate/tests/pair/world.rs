@@ -20,12 +20,12 @@ use migrate::{
     wire::{Kept, ToSource, ToTarget, batch::Round, control},
 };
 use rand::Rng;
+use sim_core::{agenda::Agenda, random::Random};
 use std::{
     collections::{BTreeSet, HashMap},
     sync::{Arc, atomic::AtomicBool},
     time::Duration,
 };
-use storage::simulation::{agenda::Agenda, random::Random};
 use types::{MemoryPages, MigrationId, VmId};
 
 /// Step limit, higher than any run needs. Reaching it indicates a livelock.

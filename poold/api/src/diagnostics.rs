@@ -3,7 +3,7 @@
 //! Every part has a size limit. No secrets should be logged, but anything that looks like one is redacted anyway.
 
 use crate::metrics;
-use catalogue::proxy::hide_credentials;
+use pool_http::proxy::hide_credentials;
 use poold_core::clock::unix_ms;
 use poold_core::sessions::COOKIE;
 use poold_core::{hardware, logs};

@@ -8,7 +8,7 @@ use crate::{
     progress::ProgressBook,
     transfer_sessions::TransferSessions,
 };
-use catalogue::proxy::ProxySettings;
+use pool_http::proxy::ProxySettings;
 use pool_state::{Command, Outcome, PoolState, Timing};
 use proto::{HostId, v1::RequestMeta};
 use std::{

@@ -28,7 +28,7 @@ struct StaticFacts {
 /// change.
 pub async fn run(context: NodeContext) {
     let cpus = std::thread::available_parallelism().map_or(0, |count| count.get());
-    let cpu = vmm::host_cpu().unwrap_or_else(|error| {
+    let cpu = kvm_host::host_cpu().unwrap_or_else(|error| {
         tracing::warn!(%error, "can't determine the CPU features that this host offers to guests");
         HostCpu::default()
     });
@@ -99,7 +99,7 @@ fn addresses(context: &NodeContext) -> HostAddresses {
 }
 
 fn huge_memory_update(known: &Host) -> Option<Command> {
-    let memory: ByteCount = vmm::huge_memory().total;
+    let memory: ByteCount = kvm_host::huge_memory().total;
     (known.huge_memory != memory)
         .then_some(Command::Host(HostCommand::SetHostHugeMemory { host: known.id, memory }))
 }

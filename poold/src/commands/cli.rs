@@ -213,7 +213,7 @@ mod tests {
         assert_eq!(recover.survivors, ["h2", "h3", "h4"]);
     }
 
-    /// Runs `systemd-analyze verify`, if installed, which reports every line that it doesn't understand.
+    /// Runs `systemd-analyze verify`, which reports every line that it doesn't understand.
     #[test]
     fn systemd_understands_the_shipped_unit() {
         let folder = tempfile::tempdir().unwrap();
@@ -223,15 +223,9 @@ mod tests {
         let here = std::env::current_exe().unwrap();
         let unit = include_str!("../../dist/poold.service").replace("/usr/bin/poold", here.to_str().unwrap());
         std::fs::write(&path, unit).unwrap();
-        let verify =
-            std::process::Command::new("systemd-analyze").args(["verify", "--man=no"]).arg(&path).output();
-        match verify {
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
-            verified => {
-                let verified = verified.unwrap();
-                let told = String::from_utf8_lossy(&verified.stderr).into_owned();
-                assert!(verified.status.success() && told.is_empty(), "{told}");
-            }
-        }
+        let verified =
+            skip::command("systemd-analyze").args(["verify", "--man=no"]).arg(&path).output().unwrap();
+        let told = String::from_utf8_lossy(&verified.stderr).into_owned();
+        assert!(verified.status.success() && told.is_empty(), "{told}");
     }
 }

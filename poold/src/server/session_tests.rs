@@ -57,7 +57,7 @@ fn service(pool: &TestPool) -> SessionApi {
         vm_memory_bytes: 1 << 30,
         feature_level: features::NEWEST,
         memory_proof: MemoryProof::default(),
-        proxy: catalogue::proxy::ProxySettings::default(),
+        proxy: pool_http::proxy::ProxySettings::default(),
         witness: false,
         event_command: Vec::new(),
         guest_dir: None,

@@ -3,7 +3,7 @@
 use super::*;
 use serde_json::Value;
 use std::io::Write as _;
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 use types::cpu::{CPU_WORDS, WORDS};
 use types::pc::{MACHINE_TYPE_DEFAULT, NicModel};
 use types::{CpuProfile, MacAddress};
@@ -55,10 +55,7 @@ fn windows() -> (Machine, Backends) {
 fn assert_recorded(name: &str, arguments: &[String]) {
     let text = arguments.join(" ").replace(" -", "\n-") + "\n";
     let path = format!("{}/recorded/{name}.args", env!("CARGO_MANIFEST_DIR"));
-    if std::env::var_os("RECORD").is_some() {
-        std::fs::write(&path, &text).unwrap();
-    }
-    assert_eq!(text, std::fs::read_to_string(path).unwrap(), "set RECORD=1 to accept the change");
+    assert_eq!(text, std::fs::read_to_string(path).unwrap(), "a released command line must not change");
 }
 
 #[test]
@@ -93,7 +90,7 @@ fn a_guest_with_every_other_device_gets_the_recorded_machine() {
 /// Returns the CPUID words that QEMU derives from our flags for `mask`, including those that it can't emulate.
 fn words_of_qemu(mask: u32) -> [u64; CPU_WORDS] {
     let model = cpu::model(&CpuFeatures { words: [mask; CPU_WORDS], ..CpuFeatures::default() });
-    let mut command = Command::new("qemu-system-x86_64");
+    let mut command = skip::command("qemu-system-x86_64");
     command.args(["-S", "-nodefaults", "-display", "none", "-qmp", "stdio", "-cpu", &model]);
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut qemu = command.spawn().expect("install qemu-system-x86");

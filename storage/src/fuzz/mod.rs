@@ -14,7 +14,7 @@
 mod targets;
 
 use crate::simulation::histories::env_number;
-use crate::simulation::random::Random;
+use sim_core::random::Random;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 
 /// Maximum number of mutations per input; more would only produce noise.

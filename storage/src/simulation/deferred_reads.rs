@@ -1,8 +1,8 @@
 //! Asynchronous reads of a simulated disk, which complete in random order, even during writes.
 
-use super::random::Random;
 use crate::log::SegmentId;
 use crate::log::disk::ReadDone;
+use sim_core::random::Random;
 
 /// Probability in percent that the simulated disk completes a pending read just before a write, sync or directory
 /// change.

@@ -2,11 +2,11 @@
 
 use super::deferred_reads::{DeferredRead, DeferredReads};
 use super::histories::check_time;
-use super::random::Random;
 use crate::log::disk::{DiskUsage, ReadDone};
 use crate::log::{Disk, SegmentId};
 use crate::replica::SmallFiles;
 use bytes::{Bytes, BytesMut};
+use sim_core::random::Random;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::mpsc::Receiver;

@@ -10,7 +10,6 @@
 use super::contents::{block_of, content_of};
 use super::disk::SimDisk;
 use super::histories::{catch_panics, env_number};
-use super::random::Random;
 use crate::hashed::HashedBlocks;
 use crate::limits::ZERO_BLOCKS_MAX;
 use crate::log::Disk;
@@ -18,6 +17,7 @@ use crate::log::disk::DiskUsage;
 use crate::replica::{Checkpoints, Engine, Op, OpCompletion, OpKind, Promises, Session};
 use crate::safety::Rule;
 use crate::types::{ReplicaHistory, Tail, View, VolumeOp};
+use sim_core::random::Random;
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;

@@ -1,16 +1,16 @@
 //! Virtual time, scheduled events and the simulated network between owners and replicas.
 
-use super::agenda::Agenda;
 use super::host::Host;
 use super::oracle::{Oracle, Violation};
 use super::pool::Pool;
 use super::process::Process;
-use super::random::Random;
 use crate::owner::core::{Generation, Input};
 use crate::replica::Watermark;
 use crate::server::work::Owner as Attachment;
 use crate::wire::{Request, Response};
 use bytes::Bytes;
+use sim_core::agenda::Agenda;
+use sim_core::random::Random;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use types::{ByteCount, StoreId, VolumeId};

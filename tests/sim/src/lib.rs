@@ -50,12 +50,12 @@ pub use vm::Victim;
 pub use world::World;
 
 use mix::any_steps;
+use sim_core::random::Random;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 use storage::simulation::histories::{NO_END, catch_panics, shorten, with_time_limit};
-use storage::simulation::random::Random;
 
 /// Each simulation run picks one of these bounds on its number of steps beyond the first ten. Most bugs show within a
 /// few steps; some need hundreds.

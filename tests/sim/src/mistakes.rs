@@ -22,11 +22,11 @@ use pool_state::{
     recovery::{Recovery, RecoveryError, recover},
     state::StartCountedBy,
 };
+use sim_core::random::Random;
 use std::time::Duration;
 use storage::simulation::contents::write_command;
 use storage::simulation::histories::catch_panics;
 use storage::simulation::owner::{CommandId, Input};
-use storage::simulation::random::Random;
 use types::{ByteCount, HostId, SnapshotId, StoreId, VolumeId};
 
 /// Time to wait for the pool to detect a fault, and for a wrong placement decision to become visible.

@@ -9,13 +9,13 @@ use pool_state::{
     lease::{LeaseEvent, LeaseTable},
     planner::{LeaderView, plan},
 };
+use sim_core::agenda::Agenda;
+use sim_core::random::Random;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
-use storage::simulation::agenda::Agenda;
 use storage::simulation::disk::SimDisk;
 use storage::simulation::histories::check_time;
 use storage::simulation::owner::{Generation, Input, TICK};
-use storage::simulation::random::Random;
 use types::{ByteCount, HostId, IsrVersion, MigrationId, StoreId, VolumeId};
 
 /// Number of hosts in the simulated pool.

@@ -9,6 +9,9 @@ use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
 
+/// The keys with which every recipe verifies its packages.
+pub const KEYRING: &str = "/usr/share/keyrings/debian-archive-keyring.gpg";
+
 /// Timeout for a recipe, which downloads up to 250 MB.
 const RECIPE_DEADLINE: Duration = Duration::from_secs(1800);
 
@@ -24,10 +27,24 @@ pub fn build(name: &'static str) -> Result<PathBuf> {
     let recipe = scripts.iter().map(fs::read_to_string).collect::<Result<String, _>>();
     let recipe = recipe.with_context(|| format!("read {scripts:?}"))?;
     CacheEntry::of(name, &recipe).make(&target_root().join("systems"), |folder| {
+        ["apt-get", KEYRING, tools_of(name)].into_iter().try_for_each(skip::check_tools)?;
         let mut bash = Command::new("bash");
         bash.args(["-c", r#". "$1"; . "$2""#, name]).args(&scripts).current_dir(folder);
         output::run(&mut bash, RECIPE_DEADLINE)?.ok().map(drop)
     })
+}
+
+/// Returns the tools that the recipe `name` runs, besides apt.
+#[must_use]
+pub fn tools_of(name: &str) -> &'static str {
+    match name {
+        "guest" => "mksquashfs depmod lz4",
+        "busybox" | "nginx" | "postgres" => "umoci skopeo",
+        "systemd" => "umoci skopeo mmdebstrap mke2fs",
+        "small-kernel" => "make flex bison bc xz /usr/include/libelf.h",
+        "debian" | "installer" | "kubernetes" => "mmdebstrap mke2fs sfdisk mcopy xorriso dpkg-scanpackages",
+        _ => "",
+    }
 }
 
 /// Inside the lab machine, which can't build anything, returns the directory of the files that were packed for it.

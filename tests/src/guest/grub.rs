@@ -25,6 +25,7 @@ pub fn write_cd(dir: &Path) -> Result<PathBuf> {
     let (root, iso) = (dir.join("grub-cd"), dir.join("grub.iso"));
     fs::create_dir_all(root.join("boot/grub"))?;
     fs::write(root.join("boot/grub/grub.cfg"), CONFIG)?;
+    skip::check_tools("xorriso /usr/lib/grub/i386-pc/grub-bios-setup")?;
     let mut command = Command::new("grub-mkrescue");
     command
         .args(["--directory=/usr/lib/grub/i386-pc", "--fonts=", "--locales=", "--themes=", "-o"])

@@ -1,6 +1,7 @@
 //! A test pool of real `poold` daemons, and its builder.
 
 mod logs;
+mod needs;
 
 use anyhow::{Context, Result};
 use serde_json::Value;
@@ -12,7 +13,7 @@ use std::time::Duration;
 use crate::disks::{Disk, DiskKind};
 use crate::fabric::{Fabric, Network};
 use crate::host::{FAULT_SOCKET, HostLocation};
-use crate::leftovers::{self, RUNS_DIR, Run};
+use crate::leftovers::{self, Run, runs_dir};
 use crate::output::{self, Output};
 use crate::wait::{wait_for, wait_until};
 use crate::{Accelerator, Binaries, Ethernet, Host};
@@ -172,7 +173,7 @@ impl PoolBuilder {
         self
     }
 
-    /// Sets the parent directory of the run (default: `/tmp/pool-tests`). Keep it short, because Unix sockets are
+    /// Sets the parent directory of the run (default: [`runs_dir`]). Keep it short, because Unix sockets are
     /// created below it.
     #[must_use]
     pub fn data_root(mut self, root: &Path) -> Self {
@@ -192,6 +193,7 @@ impl PoolBuilder {
     /// # Errors
     /// Fails if a setup step fails; everything created so far is then removed.
     pub fn start(self) -> Result<Pool> {
+        self.check_needs()?;
         let binaries = match &self.binaries {
             Some(binaries) => binaries.clone(),
             None => Binaries::build()?,
@@ -247,7 +249,7 @@ impl Pool {
             injection: Injection::None,
             qemu: None,
             has_guest_files: false,
-            root: PathBuf::from(RUNS_DIR),
+            root: runs_dir(),
             binaries: None,
         }
     }

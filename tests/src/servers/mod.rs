@@ -1,7 +1,6 @@
 //! Servers outside the pool that tests start.
 
 pub mod oidc;
-pub mod programs;
 pub mod proxy;
 pub mod registry;
 pub mod s3;

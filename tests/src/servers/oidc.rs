@@ -6,7 +6,6 @@ use crate::artefact_cache::CacheEntry;
 use crate::binaries::workspace_dir;
 use crate::output;
 use crate::running::Running;
-use crate::wait::PATIENCE;
 use anyhow::{Context as _, Result};
 use serde_json::{Value, json};
 use std::fs;
@@ -44,16 +43,16 @@ pub struct OidcProvider {
 }
 
 impl OidcProvider {
-    /// Starts the real provider with the `cert.pem` and `key.pem` in `folder`, or says that the test is skipped.
-    pub fn real(folder: &Path) -> Result<Option<Self>> {
-        let Some(mut node) = node("real.mjs") else { return Ok(None) };
+    /// Starts the real provider with the `cert.pem` and `key.pem` in `folder`, or skips the test without Node.
+    pub fn real(folder: &Path) -> Result<Self> {
+        let mut node = node("real.mjs");
         node.current_dir(folder).env("NODE_EXTRA_CA_CERTS", "cert.pem");
-        Self::start(node.arg(install()?).args([&format!("{ORIGIN}/oidc/callback"), SECRET])).map(Some)
+        Self::start(node.arg(install()?).args([&format!("{ORIGIN}/oidc/callback"), SECRET]))
     }
 
-    /// Starts the mock, or says that the test is skipped.
-    pub fn mock() -> Result<Option<Self>> {
-        node("mock.mjs").as_mut().map(Self::start).transpose()
+    /// Starts the mock, or skips the test without Node.
+    pub fn mock() -> Result<Self> {
+        Self::start(&mut node("mock.mjs"))
     }
 
     fn start(node: &mut Command) -> Result<Self> {
@@ -70,13 +69,8 @@ impl OidcProvider {
     }
 }
 
-fn node(script: &str) -> Option<Command> {
-    if output::run(Command::new("node").arg("--version"), PATIENCE).is_err() {
-        // Unlike `eprintln`, this is not captured by the test runner.
-        writeln!(std::io::stderr(), "skipped: the OpenID provider needs Node").ok();
-        return None;
-    }
-    let mut node = Command::new("node");
+fn node(script: &str) -> Command {
+    let mut node = skip::command("node");
     node.arg(workspace_dir().join("tests/oidc").join(script));
-    Some(node)
+    node
 }

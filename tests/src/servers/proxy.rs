@@ -4,7 +4,7 @@ use crate::wait::{PATIENCE, wait_for};
 use anyhow::{Context as _, Result};
 use std::fs;
 use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream};
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Stdio};
 use tempfile::TempDir;
 
 /// The password of the proxy's user `ann`.
@@ -33,7 +33,7 @@ impl Tinyproxy {
             "Listen {ip}\nPort {port}\nBasicAuth ann {PASSWORD}\nLogFile \"{log}\"\nLogLevel Connect\n"
         );
         fs::write(&settings, text)?;
-        let mut command = Command::new("tinyproxy");
+        let mut command = skip::command("tinyproxy");
         command.args(["-d", "-c"]).arg(settings).stdout(Stdio::null());
         let process = command.spawn().context("start tinyproxy (Debian's package tinyproxy-bin)")?;
         let proxy = Self { address, process, folder };

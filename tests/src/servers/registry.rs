@@ -79,7 +79,7 @@ impl Registry {
             }
         };
         fs::write(folder.path().join("settings"), settings.to_string())?;
-        let (log, mut command) = (folder.path().join("log"), Command::new("docker-registry"));
+        let (log, mut command) = (folder.path().join("log"), skip::command("docker-registry"));
         command
             .args(["serve", "settings"])
             .current_dir(&folder)

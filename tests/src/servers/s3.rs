@@ -1,6 +1,5 @@
 //! Runs real S3 servers (Garage and MinIO) on loopback.
 
-use super::programs::find;
 use crate::fabric::free_loopback_network;
 use crate::process::ProcessId;
 use crate::running::Running;
@@ -37,16 +36,16 @@ pub struct S3Server {
 }
 
 impl S3Server {
-    /// Starts Garage, or says that the test is skipped if it is not installed. Panics if it does not start.
+    /// Starts Garage, or skips the test if it is not installed. Panics if it does not start.
     #[must_use]
-    pub fn garage() -> Option<Self> {
-        Some(Self::start(Product::Garage, find("garage")?).expect("start Garage"))
+    pub fn garage() -> Self {
+        Self::start(Product::Garage, skip::program("garage")).expect("start Garage")
     }
 
     /// Like [`Self::garage`], for MinIO.
     #[must_use]
-    pub fn minio() -> Option<Self> {
-        Some(Self::start(Product::Minio, find("minio")?).expect("start MinIO"))
+    pub fn minio() -> Self {
+        Self::start(Product::Minio, skip::program("minio")).expect("start MinIO")
     }
 
     /// Returns the bucket's URL, to which `/PREFIX` may be appended.

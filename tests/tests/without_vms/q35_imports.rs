@@ -1,7 +1,6 @@
 //! Tests of the imports for q35 VMs: firmware, CDs, and disks that need firmware.
 
 use anyhow::{Context as _, Result, ensure};
-use nix::unistd::Uid;
 use serde_json::Value;
 use std::{fs, net::TcpListener, os::unix::fs::FileExt as _, process::Command};
 use tests::wait::{PATIENCE, wait_for};
@@ -90,9 +89,7 @@ fn a_pool_without_qemu_keeps_an_import_and_says_how_to_boot_it() -> Result<()> {
 #[test]
 fn a_cd_comes_from_a_file_or_a_url_and_a_bad_one_leaves_nothing() -> Result<()> {
     let _turn = in_turn();
-    if !Uid::effective().is_root() {
-        return Ok(());
-    }
+    skip::require(skip::Need::Root);
     let pool =
         Pool::builder().hosts(1).network(Network::Namespaces).disk(DiskKind::Memory, 1 << 30).start()?;
     let shell = "seq 400000 >data; xorriso -as mkisofs -o good.iso data; head -c 1M good.iso >short.iso

@@ -31,13 +31,13 @@
 //!
 //! Registers and KVM capabilities: [`reset`](super::reset).
 
-use super::{
+use crate::error::{MachineError, kvm};
+use kvm_bindings::{CpuId, KVM_MAX_CPUID_ENTRIES, kvm_cpuid_entry2};
+use kvm_host::cpuid::{
     AMD_COPIES_OF_LEAF_1, AMD_VENDORS, EBX_REMOVED_X87, ECX_TOPOEXT, INTEL_VENDOR, LEAF_AMD_FEATURES,
     LEAF_AMD_POWER, LEAF_AMD_SIZES, LEAF_EXTENDED, LEAF_FEATURES, LEAF_INTEL_CACHES, LEAF_MORE_FEATURES,
     LEAF_STATE, LEAF_VENDOR, LEGACY_STATE_BYTES, Topology, cpuid_of, host_arch_capabilities, host_features,
 };
-use crate::error::{MachineError, kvm};
-use kvm_bindings::{CpuId, KVM_MAX_CPUID_ENTRIES, kvm_cpuid_entry2};
 use kvm_ioctls::{Cap, Kvm};
 use std::arch::x86_64::__cpuid;
 use std::ops::RangeInclusive;

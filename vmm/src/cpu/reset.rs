@@ -18,13 +18,13 @@
 //!
 //! KVM's quirks stay at their defaults. The boot vCPU's CR0, CR4, EFER and segments are in `boot::cpu`.
 
-use super::MSR_ARCH_CAPABILITIES;
 use crate::error::{MachineError, kvm};
 use crate::msr_access::read_msrs;
 use crate::state_error::StateError;
 use kvm_bindings::{
     KVM_CAP_X86_NOTIFY_VMEXIT, KVM_X86_NOTIFY_VMEXIT_ENABLED, Msrs, kvm_enable_cap, kvm_msr_entry,
 };
+use kvm_host::cpuid::MSR_ARCH_CAPABILITIES;
 use kvm_ioctls::{VcpuFd, VmFd};
 use std::ops::RangeInclusive;
 use types::MachineVersion;

@@ -19,7 +19,7 @@ use crate::boot::acpi::Hardware;
 use crate::boot::{self, BootConfig};
 use crate::bus::{Bus, POWER_BUTTON_IRQ, SERIAL_IRQ};
 use crate::config::MachineConfig;
-use crate::cpu::{missing_features, model::CpuModel, reset};
+use crate::cpu::{model::CpuModel, reset};
 use crate::devices::{self, Connector, interrupt};
 use crate::dirty::{self, DeviceWrites};
 use crate::error::{MachineError, kvm, system};
@@ -37,6 +37,7 @@ use crate::virtio::{GuestAddresses, SeedDisk, Worker};
 use guest_io::{BlockBackend, PortLink};
 use guest_net::LinkState;
 use kvm_bindings::{KVM_MEM_LOG_DIRTY_PAGES, KVM_PIT_SPEAKER_DUMMY, kvm_cpuid_entry2, kvm_pit_config};
+use kvm_host::cpuid::missing_features;
 use kvm_ioctls::VmFd;
 use std::collections::BTreeMap;
 use std::io;
@@ -189,7 +190,7 @@ impl Machine {
     /// The disks have no bootable kernel, or the kernel can't be read or loaded.
     pub fn boot_disks(&self, disks: &[Arc<dyn BlockBackend>], cmdline: &str) -> Result<(), MachineError> {
         let read = |disk: &Arc<dyn BlockBackend>| -> Arc<dyn bootdisk::Disk> {
-            Arc::new(guest_io::GuestDisk(disk.clone()))
+            Arc::new(bootdisk::GuestDisk(disk.clone()))
         };
         let mut found = bootdisk::find_among(&disks.iter().map(read).collect::<Vec<_>>(), cmdline)?;
         tracing::info!(kernel = found.description, cmdline = found.cmdline, "booting from disk");

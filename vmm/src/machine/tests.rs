@@ -13,6 +13,7 @@ const VERSIONS: [MachineVersion; 3] =
 /// KVM. Some other KVM implementations set that bit themselves.
 fn machine(version: MachineVersion) -> Machine {
     let bare = MachineConfig::bare(ByteCount(8 << 20), mpsc::channel().0);
+    skip::require(skip::Need::Kvm);
     let machine = Machine::new(MachineConfig { version, vcpus: 3, ..bare }).unwrap();
     for vcpu in &machine.vcpus {
         write_msr(&vcpu.fd(), MSR_MISC_ENABLE, 0x1800).unwrap();

@@ -76,10 +76,11 @@ fn memory_that_was_kept_is_taken_over_with_its_content() {
 #[test]
 fn memory_in_huge_pages_is_filled_and_emptied_in_small_ones() {
     let size = ByteCount(4 << 20);
+    let _reserved = ::tests::huge_pages::HugePages::add(2).unwrap();
     let memory = match Memory::with_pages(size, MemoryPages::Huge) {
         Ok(memory) => memory,
         Err(MemoryError::HugePages { free, .. }) if free.0 < size.0 => {
-            return eprintln!("this host has {free} in huge pages free, too little to try them");
+            skip::skip(skip::Need::Machine("free huge pages"))
         }
         Err(error) => panic!("{error}"),
     };

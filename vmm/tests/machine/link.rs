@@ -22,7 +22,7 @@ const BUFFER: PageIndex = PageIndex(0x200);
 #[test]
 fn a_cable_comes_out_while_a_frame_waits_for_memory() {
     let memory = Arc::new(Memory::new(ByteCount(4 * MIB)).unwrap());
-    let Some(transport) = nic(&memory) else { return };
+    let transport = nic(&memory);
     assert!(Command::new("ip").args(["addr", "add", "10.0.0.1/24", "dev", "t0"]).status().unwrap().success());
     let (tell, touched) = channel();
     let sink = Box::new(move |page| {
@@ -60,9 +60,7 @@ fn a_guest_keeps_the_mtu_that_it_was_offered_at_its_boot() {
     const FEATURE_MTU: u64 = 1 << 3;
     let memory = Memory::new(ByteCount(4 * MIB)).unwrap();
     for (source, target) in [(9000, 1500), (9000, 0), (0, 1500)] {
-        let (Some(from), Some(to)) = (nic_with_mtu(&memory, source), nic_with_mtu(&memory, target)) else {
-            return;
-        };
+        let (from, to) = (nic_with_mtu(&memory, source), nic_with_mtu(&memory, target));
         let saved = rmp_serde::to_vec_named(&from.save()).unwrap();
         to.restore(&rmp_serde::from_slice(&saved).unwrap()).unwrap();
         for device in [from.device(), to.device()] {

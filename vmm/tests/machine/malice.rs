@@ -183,16 +183,15 @@ proptest! {
     }
 }
 
-/// Creates a NIC on a tap in a new network namespace of this thread. Returns `None` without root.
-pub fn nic(memory: &Memory) -> Option<MmioTransport> {
+/// Creates a NIC on a tap in a new network namespace of this thread. Skips the test without root.
+pub fn nic(memory: &Memory) -> MmioTransport {
     nic_with_mtu(memory, 1500)
 }
 
 /// Creates a NIC like [`nic`], but one that advertises `mtu` to the guest. With 0, it advertises no MTU.
-pub fn nic_with_mtu(memory: &Memory, mtu: u16) -> Option<MmioTransport> {
-    if !nix::unistd::Uid::effective().is_root() {
-        return None;
-    }
+pub fn nic_with_mtu(memory: &Memory, mtu: u16) -> MmioTransport {
+    skip::require(skip::Need::Root);
+    skip::require_tools("ip");
     unshare(CloneFlags::CLONE_NEWNET).unwrap();
     let tap = File::options().read(true).write(true).open("/dev/net/tun").unwrap();
     let mut request = [0_u8; 40];
@@ -217,13 +216,13 @@ pub fn nic_with_mtu(memory: &Memory, mtu: u16) -> Option<MmioTransport> {
     let tap = Tap::new(tap.into()).unwrap();
     let device = NetDevice::new(Arc::new(memory.ram().clone()), interrupt.clone(), config, tap, fd());
     device.set_link(LinkState::Up);
-    Some(MmioTransport::new(Arc::new(device), interrupt))
+    MmioTransport::new(Arc::new(device), interrupt)
 }
 
 #[test]
 fn no_queue_and_no_register_harms_a_card() {
     let memory = Memory::new(ByteCount(4 * MIB)).unwrap();
-    let Some(device) = nic(&memory) else { return };
+    let device = nic(&memory);
     let ring = || proptest::collection::vec((descriptor(), 0..2 * ENTRIES), usize::from(ENTRIES));
     let index = prop_oneof![4 => 0..=ENTRIES, 1 => any::<u16>()];
     let writes = proptest::collection::vec((0_u64..0x140, 0_u32..32), 0..20);

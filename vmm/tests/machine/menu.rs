@@ -1,8 +1,6 @@
 //! Tests of booting from the GRUB menu on a guest's disk.
 
 use crate::support::{PATIENCE, RamDisk, Rig, probe};
-use std::path::Path;
-use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use vmm::GuestExit;
@@ -28,8 +26,7 @@ fn disk() -> Arc<RamDisk> {
     let environment = format!("{:#<1024}", "# GRUB Environment Block\nnext_entry=once\n");
     std::fs::write(grub.join("grubenv"), environment).unwrap();
     image.as_file().set_len(32 * MIB).unwrap();
-    let place = "/usr/sbin/mke2fs";
-    let mut command = Command::new(if Path::new(place).exists() { place } else { "mke2fs" });
+    let mut command = skip::command("mke2fs");
     command.args(["-q", "-F", "-t", "ext4", "-d"]).arg(folder.path()).arg(image.path());
     assert!(command.status().expect("mke2fs is part of every Debian (e2fsprogs)").success());
     RamDisk::of(std::fs::read(image.path()).unwrap())

@@ -96,6 +96,7 @@ fn what_devices_write_where_the_guest_sees_nothing_is_logged() {
         memory_max: ByteCount(192 * MIB),
         ..MachineConfig::bare(ByteCount(64 * MIB), sender)
     };
+    skip::require(skip::Need::Kvm);
     let machine = Machine::new(config).unwrap();
     machine.start_dirty_log().unwrap();
     let room = PageIndex(64 * MIB / BLOCK_BYTES as u64);
@@ -133,6 +134,7 @@ fn full(disk: &Arc<RamDisk>) -> Rig {
         lease_deadline_ns: lease.clone(),
         ..MachineConfig::bare(ByteCount(64 * MIB), sender)
     };
+    skip::require(skip::Need::Kvm);
     Rig { machine: Machine::new(config).unwrap(), console, exits, lease }
 }
 

@@ -62,6 +62,7 @@ proptest! {
 fn only_a_machine_that_the_guest_booted_on_with_a_port_has_one() {
     let machine = |version| {
         let bare = MachineConfig::bare(ByteCount(8 << 20), mpsc::channel().0);
+        skip::require(skip::Need::Kvm);
         Machine::new(MachineConfig { version, ..bare }).unwrap()
     };
     let (first, second) = (machine(MachineVersion::FIRST), machine(MachineVersion::AGENT));

@@ -8,6 +8,7 @@ fn machine(text: Option<&str>) -> Machine {
     let disk = |text: &str| SeedState::new(1 << 20, 4096, [(4096, text.as_bytes().to_vec())]);
     let seed = text.map(|text| Seed { disk: disk(text), base: None, uuid: [7; 16] });
     let bare = MachineConfig::bare(types::ByteCount(8 << 20), mpsc::channel().0);
+    skip::require(skip::Need::Kvm);
     Machine::new(MachineConfig { seed, ..bare }).unwrap()
 }
 

@@ -122,6 +122,7 @@ impl Rig {
         let (console, (sender, exits)) = (ConsoleRing::default(), mpsc::channel());
         let lease = Arc::new(AtomicU64::new(u64::MAX));
         let disks = disks.into_iter().map(|disk| ("probe-disk".to_owned(), disk)).collect();
+        skip::require(skip::Need::Kvm);
         let machine = Machine::new(MachineConfig {
             bus,
             disks,

@@ -8,6 +8,7 @@
 use super::control;
 use super::report::Report;
 use crate::bench::Environment;
+use crate::install::install;
 use crate::{build, machine, web};
 use ::tests::{links, output};
 use anyhow::{Context as _, Result};
@@ -38,7 +39,7 @@ pub struct Options {
 /// Runs the web console benchmark and prints a table of results.
 pub fn run(options: &Options, environment: &Environment) -> Result<()> {
     // Don't require KVM, because this benchmark starts none of its VMs.
-    machine::prepare_build_and_run()?;
+    install(&[machine::NETWORK_TOOLS])?;
     web::prepare()?;
     let load = build::load_program(environment.profile())?;
     let pool = environment.pool()?.start()?;

@@ -1,6 +1,7 @@
 //! A pool for containers, with a network `lan` that clients can reach.
 
 use crate::build::{self, Profile};
+use crate::install::install;
 use crate::machine;
 use anyhow::{Context as _, Result, ensure};
 use std::io::{self, Write as _};
@@ -37,11 +38,12 @@ impl Testbed {
         let mut builder = Pool::builder().hosts(hosts).network(Network::Namespaces).containers();
         if !build::is_prebuilt() {
             machine::prepare_lab()?;
+            install(&["umoci skopeo"])?;
         }
         let missing = machine::linux_guests_are_missing()?;
         if let Some(why) = &missing {
             println!("{why}: containers run on the q35 machine, with an emulated CPU");
-            machine::prepare_q35()?;
+            install(&[skip::tools::Q35])?;
             builder = builder.qemu(Accelerator::Tcg);
         }
         let pool = builder.binaries(Binaries::in_dir(&build::programs(Profile::Dev)?)?).start()?;

@@ -9,6 +9,7 @@
 use super::{show, title};
 use crate::build;
 use crate::guard::Guard;
+use crate::install::install;
 use crate::{lab, machine};
 use anyhow::{Context as _, Result, ensure};
 use std::path::Path;
@@ -39,6 +40,8 @@ const SYSTEM_INFO_COMMAND: &str =
 
 /// Runs the Debian demo.
 pub fn run() -> Result<()> {
+    skip::check(skip::Need::Root)
+        .context("build the Debian image and its network; run the demo with sudo")?;
     if let Some(why) = machine::linux_guests_are_missing()? {
         println!("{why}: the demo runs in the lab, under QEMU emulation.");
         announce(IN_LAB);
@@ -48,7 +51,7 @@ pub fn run() -> Result<()> {
         announce(WITH_KVM);
     }
     machine::prepare_run()?;
-    machine::prepare_logins()?;
+    install(&["ssh-keygen"])?;
     let image = lab::cloud_image()?;
     let binaries = Binaries::in_dir(&super::programs()?)?;
     let start = Instant::now();

@@ -4,8 +4,9 @@
 pub mod container;
 pub mod debian;
 
-use crate::build::{self, Profile};
+use crate::build;
 use crate::guard::Guard;
+use crate::install::install;
 use crate::{lab, machine, web};
 use anyhow::{Context, Result, ensure};
 use comfy_table::{Table, presets};
@@ -34,7 +35,7 @@ fn programs() -> Result<PathBuf> {
     if !build::is_prebuilt() {
         println!("Building; the first build takes several minutes …");
     }
-    build::programs(Profile::Dev)
+    build::selected(&tests::binaries::POOL_PROGRAMS)
 }
 
 /// Runs the demo and prints its measurements.
@@ -43,7 +44,6 @@ pub fn run() -> Result<()> {
         println!("{why}: the demo runs under QEMU emulation, which takes several minutes");
         return lab::show("demo");
     }
-    machine::prepare_run()?;
     let folder = programs()?;
     let start = Instant::now();
     let _guard = Guard::start()?;
@@ -70,9 +70,9 @@ pub fn run() -> Result<()> {
 /// Starts the demo pool, its VM and the web console, and keeps them running until the user presses Ctrl-C.
 pub fn keep() -> Result<()> {
     let without_kvm = machine::kvm_is_missing();
-    match without_kvm {
-        None => machine::prepare_run()?,
-        Some(_) => machine::prepare_build_and_run()?,
+    // Only root's pool can have networks.
+    if skip::Need::Root.is_met() {
+        install(&[machine::NETWORK_TOOLS])?;
     }
     let folder = programs()?;
     let _guard = Guard::start()?;

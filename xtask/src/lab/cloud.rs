@@ -6,6 +6,7 @@
 //! ```
 
 use super::{disk, grub};
+use crate::install::install;
 use crate::{build, machine};
 use anyhow::{Context as _, Result};
 use std::fs;
@@ -90,7 +91,7 @@ impl Cloud {
     /// Returns the cloud image in `cache`, building it if there is none for the current recipe.
     pub fn make(cache: &Path) -> Result<Self> {
         let made = cache_entry().make(cache, |folder| {
-            machine::prepare_lab_debian()?;
+            install(&["mmdebstrap"])?;
             println!("Building a Debian cloud image from packages (once, a minute or two) …");
             let root = folder.join("root");
             build::run(&mut bootstrap(RELEASE, PACKAGES, &root))?;
@@ -110,7 +111,7 @@ impl Cloud {
     pub fn with_grub(&self, cache: &Path) -> Result<PathBuf> {
         let recipe = (&self.0, grub::MODULES, grub::SCRIPT_PREFIX);
         let made = CacheEntry::of("grub", &recipe).make(cache, |folder| {
-            machine::prepare_grub()?;
+            install(&[machine::GRUB_TOOLS])?;
             let disk = folder.join("disk");
             build::run(Command::new("cp").arg("--sparse=always").arg(self.ext4()).arg(&disk))?;
             disk::add_bios_boot(&disk, DISK_BYTES)?;
@@ -123,7 +124,7 @@ impl Cloud {
     pub fn xfs(&self) -> Result<PathBuf> {
         let xfs = self.0.join("xfs");
         if !xfs.is_file() {
-            machine::prepare_lab_xfs()?;
+            install(&[machine::DISK_TOOLS])?;
             let part = self.0.join("part");
             fs::File::create(&part)?.set_len(disk::partition_bytes(DISK_BYTES))?;
             build::run(

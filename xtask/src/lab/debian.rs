@@ -2,7 +2,8 @@
 //! and boot menu.
 
 use super::disk;
-use crate::{build, machine};
+use crate::build;
+use crate::install::install;
 use anyhow::{Context, Result};
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -62,7 +63,7 @@ impl Debian {
     pub fn make(cache: &Path) -> Result<Self> {
         let kept = CacheEntry::of("debian", &(RELEASE, PACKAGES, DISK_BYTES, UUID, CUSTOMISE));
         let made = kept.make(cache, |folder| {
-            machine::prepare_lab_debian()?;
+            install(&["mmdebstrap"])?;
             println!("building a Debian disk image (once, a minute or two)");
             fill(folder)
         })?;

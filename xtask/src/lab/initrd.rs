@@ -12,6 +12,7 @@ use super::debian::Debian;
 use super::programs::{self, Kind, Program, Programs};
 use super::scenarios::{Need, SCENARIOS, Scenario};
 use crate::build::Profile;
+use crate::install::install;
 use anyhow::{Context, Result};
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -78,9 +79,9 @@ const QEMU_FILES: [&str; 5] =
     ["bios-microvm.bin", "qboot.rom", "pvh.bin", "linuxboot_dma.bin", "kvmvapic.bin"];
 const QEMU_BIOS: &str = "/usr/share/seabios/bios-256k.bin";
 
-/// The programs of a q35 VM, and the directories with its key maps, BIOS and option ROMs.
+/// The programs of a q35 VM, and the directories with its key maps and BIOS.
 const Q35_PROGRAMS: [&str; 2] = ["qemu-system-x86_64", "swtpm"];
-const Q35_FOLDERS: [&str; 3] = ["/usr/share/qemu/keymaps", "/usr/share/seabios", "/usr/lib/ipxe/qemu"];
+const Q35_FOLDERS: [&str; 2] = ["/usr/share/qemu/keymaps", "/usr/share/seabios"];
 
 /// Names of the poold executables that are packed into the initramfs.
 const POOL: [&str; 4] = ["poold", "poold-vm", "poold-backup", "poolctl"];
@@ -165,6 +166,7 @@ impl Contents<'_> {
         ];
         let needed = tools.iter().filter(|(_, need)| self.needs(*need)).flat_map(|(tools, _)| *tools);
         for tool in needed.chain(&VMM_TEST_TOOLS) {
+            install(&[tool])?;
             let path = programs::find(tool)?;
             archive.copy(&format!("lab/tools/{tool}"), &path)?;
             packed.push(path);
@@ -195,6 +197,7 @@ impl Contents<'_> {
         let tests = format!("{BUILT}/deps");
         let mut all = vec![
             (tests.clone(), built.get(Kind::Test, "vmm-machine")?),
+            ("lab/bin".to_owned(), built.get(Kind::Program, "test-runner")?),
             ("lab/bin".to_owned(), built.get(Kind::Example, "vmm-lab")?),
         ];
         if self.needs(Need::Pool) {
@@ -220,12 +223,14 @@ impl Contents<'_> {
 
 /// Adds QEMU, swtpm and the firmware at the paths where poold looks for them. Returns the programs' paths on the host.
 fn pack_q35(archive: &mut Archive) -> Result<Vec<PathBuf>> {
-    crate::machine::prepare_q35()?;
+    install(&[skip::tools::Q35])?;
     let programs = Q35_PROGRAMS.into_iter().map(programs::find).collect::<Result<Vec<_>>>()?;
     let mut files = QEMU_FILES.map(|file| Path::new(QEMU_FOLDER).join(file)).to_vec();
     for folder in Q35_FOLDERS {
         files.extend(fs::read_dir(folder)?.flatten().map(|entry| entry.path()));
     }
+    let roms = fs::read_dir(programs::find("efi-virtio.rom")?.with_file_name(""))?.flatten();
+    files.extend(roms.map(|entry| entry.path()).filter(|path| path.to_string_lossy().contains("/efi-")));
     for path in programs.iter().chain(&files) {
         archive.copy(path.to_string_lossy().trim_start_matches('/'), path)?;
     }

@@ -1,6 +1,7 @@
 //! `cargo xtask lab kubernetes`. The pool and the control plane run natively, and only the node is emulated.
 
 use crate::build::{self, Profile, cargo, prebuilt};
+use crate::install::install;
 use crate::{machine, package};
 use anyhow::Result;
 
@@ -11,7 +12,12 @@ pub const ABOUT: &str = "kubelet mounts volumes of the pool, and its node is mig
 pub const TEST: &str = "kubernetes::";
 
 pub fn run() -> Result<()> {
-    machine::prepare_kubernetes()?;
+    install(&[
+        machine::NETWORK_TOOLS,
+        skip::tools::Q35,
+        tests::debian::systems::tools_of(NAME),
+        "kube-apiserver openssl curl qemu-img",
+    ])?;
     let image = package::csi::pack(Profile::Dev)?;
     let mut test =
         cargo(&["test", "--workspace", "--test", "driver", "--", "--ignored", "--nocapture", TEST]);

@@ -127,9 +127,5 @@ pub fn libraries(programs: &[PathBuf]) -> Result<BTreeSet<PathBuf>> {
 
 /// Returns the path of a program installed on the host.
 pub fn find(name: &str) -> Result<PathBuf> {
-    let path = std::env::var_os("PATH").unwrap_or_default();
-    // Also search the sbin directories, which are not on every user's `PATH`.
-    let folders = std::env::split_paths(&path).chain(["/usr/sbin", "/sbin"].map(PathBuf::from));
-    let found = folders.map(|folder| folder.join(name)).find(|path| path.is_file());
-    found.with_context(|| format!("`{name}` is not installed"))
+    skip::tools::find(name).with_context(|| format!("`{name}` is not installed"))
 }

@@ -58,12 +58,12 @@ impl Scenario {
 const SCENARIO: Scenario =
     Scenario { name: "", about: "", seconds: 300, usual: true, needs: &[], script: "" };
 
-/// Scenarios that `cargo xtask lab --quick` runs, as does `cargo xtask test` before its chaos campaign. They cover what
+/// Scenarios that `cargo xtask lab --quick` runs, as does `cargo xtask test --full` before its chaos campaign. They cover what
 /// a host whose KVM interprets guest code cannot test. The VMM's own tests are not included, because they also run
 /// outside the lab.
 pub const QUICK: [&str; 3] = ["linux", "hops", "agent"];
 
-/// Scenarios that `cargo xtask test` runs on a host without KVM. They include neither `tests` nor a chaos campaign:
+/// Scenarios that `cargo xtask test --full` runs on a host without KVM. They include neither `tests` nor a chaos campaign:
 /// with three daemons under emulation, ten minutes of work takes hours.
 pub const STAND_IN: [&str; 8] = ["machine", "process", "linux", "bus", "hops", "agent", "demo", "pool"];
 
@@ -86,7 +86,7 @@ pub static SCENARIOS: [Scenario; 31] = [
     Scenario {
         name: "machine",
         about: "the VMM's tests, with the probe guest on the lab's KVM",
-        script: "exec /lab/target/debug/deps/vmm-machine --test-threads 2 --skip malice",
+        script: "exec /lab/bin/test-runner /lab/target/debug/deps/vmm-machine --test-threads 2 --skip malice",
         ..SCENARIO
     },
     Scenario {

@@ -3,7 +3,7 @@
 use super::files::{copy, place, write};
 use super::{Packer, VERSION, notices, output};
 use crate::build::{self, Profile};
-use crate::machine;
+use crate::install::install;
 use ::tests::binaries::workspace_dir;
 use anyhow::{Context, Result};
 use std::fs;
@@ -14,7 +14,7 @@ const PROGRAM: &str = "pool-csi";
 
 /// Builds the driver and its image, and returns the image's path.
 pub fn pack(profile: Profile) -> Result<PathBuf> {
-    machine::prepare_csi_image()?;
+    install(&["strip gzip umoci skopeo"])?;
     let programs = build::csi_driver(profile)?;
     let packer = Packer::new(&programs, profile)?;
     let tree = packer.tree(PROGRAM)?;

@@ -32,7 +32,7 @@ If you distribute these files, the GPL requires you to offer this source code.
 
 /// Copies the guest files into `tree`, and returns their licence notices.
 pub fn stage(packer: &Packer<'_>, tree: &Path) -> Result<String> {
-    machine::prepare_guest_files()?;
+    machine::prepare_recipe("guest")?;
     if packer.profile == Profile::Release {
         // A release gets Debian's current security updates.
         fs::remove_dir_all(systems::build("guest")?).context("remove the cached kernel")?;

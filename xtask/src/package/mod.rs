@@ -21,7 +21,7 @@ mod trial;
 pub use trial::{at_length, in_short};
 
 use crate::build::{self, Profile};
-use crate::machine;
+use crate::install::install;
 use ::tests::binaries::{target_root, workspace_dir};
 use anyhow::{Context, Result, ensure};
 use std::fs;
@@ -41,7 +41,6 @@ pub enum Form {
 /// Builds and packages the programs, and prints the paths of the packages.
 #[expect(clippy::print_stdout, reason = "a program that talks to a person")]
 pub fn run(form: Form, profile: Profile) -> Result<()> {
-    machine::prepare_build()?;
     let programs = build::programs(profile)?;
     for package in pack(form, profile, &programs)? {
         println!("{}", package.display());
@@ -51,14 +50,14 @@ pub fn run(form: Form, profile: Profile) -> Result<()> {
 
 /// Packages already built programs and returns the paths of the packages.
 fn pack(form: Form, profile: Profile, programs: &Path) -> Result<Vec<PathBuf>> {
-    machine::prepare_package()?;
+    install(&["strip gzip"])?;
     if profile == Profile::Release {
         safety::check_release(programs)?;
     }
     let packer = Packer::new(programs, profile)?;
     match form {
         Form::Debian => {
-            machine::prepare_debian_package()?;
+            install(&["dpkg-deb dpkg-shlibdeps"])?;
             files::PACKAGES.iter().map(|package| debian::pack(&packer, package)).collect()
         }
         Form::Tarball => Ok(vec![tarball::pack(&packer)?]),

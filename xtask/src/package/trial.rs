@@ -3,7 +3,7 @@
 
 use super::{Form, pack, safety};
 use crate::build::{self, Profile};
-use crate::machine;
+use crate::install::install;
 use ::tests::binaries::{build_probe, workspace_dir};
 use ::tests::containers::Image;
 use anyhow::{Context, Result};
@@ -18,13 +18,17 @@ const TAGS_OF_TESTS: &str = "uses-no-compression-for-data-tarball,uses-no-compre
 pub fn in_short(programs: &Path) -> Result<()> {
     safety::check_without_release(programs)?;
     let packages = pack(Form::Debian, Profile::Dev, programs)?;
+    if Path::new("/var/lib/poold").exists() {
+        skip::record("tests/packages/in-short", skip::Need::Machine("a machine that is no host of a pool"));
+        return Ok(());
+    }
     build::run(script("in-short")?.args(packages))
 }
 
 /// Runs lintian, then tests in a clean Debian with systemd: installing the packages, upgrading from 0.1, and installing
 /// the tarball.
 pub fn at_length(programs: &Path) -> Result<()> {
-    machine::prepare_package_test()?;
+    install(&["mmdebstrap systemd-nspawn lintian zstd ip umoci skopeo"])?;
     let packages = pack(Form::Debian, Profile::Dev, programs)?;
     // Fail on any lintian warning, since it would also be reported when the package is uploaded.
     let mut lintian = Command::new("lintian");

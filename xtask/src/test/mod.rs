@@ -1,4 +1,4 @@
-//! `cargo xtask test`: everything that must hold before a change lands.
+//! `cargo xtask test`: the tests for any user, and with `--full` everything that must hold before a change lands.
 //!
 //! ```text
 //!  STEPS ─▶ plan: which steps run ─▶ runner: one process per step ─▶ record: target/check/STEP.json ─▶ report
@@ -6,6 +6,7 @@
 //! This file lists the steps. Steps that only need CPU time run in the background at idle priority, beside steps that
 //! mostly wait.
 
+mod one_crate;
 mod plan;
 mod record;
 mod report;
@@ -17,11 +18,14 @@ pub use plan::Options;
 pub use runner::STEP_COMMAND;
 
 use crate::build::{self, Profile, cargo, prebuilt};
+use crate::install::install;
+use crate::machine::{DISK_TOOLS, GRUB_TOOLS, IMAGE_TOOLS, NETWORK_TOOLS};
 use crate::{lab, machine, package, released, tidy, web};
 use ::tests::binaries::workspace_dir;
-use anyhow::{Context, Result, bail, ensure};
-use nix::unistd::Uid;
+use ::tests::containers::guest_files_of;
+use anyhow::{Context, Result, ensure};
 use record::Records;
+use skip::{Need, Skipped, tools::Q35};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -37,51 +41,134 @@ const END_TO_END: [&str; 2] = [lab::WITHOUT_KVM, "with_vms"];
 /// Filter for the end-to-end tests that run third-party systems on q35.
 const SYSTEMS: &str = "q35_systems::";
 
+/// Filter for the tests of the programs' memory use.
+const FOOTPRINT: &str = "host::footprint::";
+
+/// Filters for the end-to-end tests of the default command. They need neither root nor tools.
+const SMOKE: &[&str] = &[
+    "admin::access::a_leaked_token",
+    "automation::apply::",
+    "host::footprint::",
+    "host::joining::",
+    "host::witness::",
+    "migration::live::a_leader_that_dies",
+    "migration::live::a_move_that_is_cancelled",
+    "migration::live::a_target_that_dies_during",
+    "migration::live::a_vm_of_two_vcpus",
+    "migration::queue::",
+    "vm::clones::a_running_vm",
+    "vm::failover::a_killed_vm_process",
+    "vm::failover::a_paused_old_owner",
+    "vm::failover::a_vm_",
+    "vm::settings::",
+    "vm::suspend::a_suspended_vm",
+    "vm::suspend::a_vm_goes_back",
+];
+
+/// The tools of the crates' own tests, mostly reference implementations of the formats that poold reads and writes.
+const UNIT_TOOLS: &[&str] = &[
+    NETWORK_TOOLS,
+    DISK_TOOLS,
+    IMAGE_TOOLS,
+    Q35,
+    "qemu-img bsdtar xorriso grub-emu gpg-agent gpgv tinyproxy /bin/busybox",
+    "restic garage jq /usr/share/zoneinfo/Europe/Berlin",
+];
+
+/// The clients and servers that the end-to-end tests run against a pool.
+const END_TO_END_TOOLS: &[&str] = &[
+    NETWORK_TOOLS,
+    GRUB_TOOLS,
+    IMAGE_TOOLS,
+    Q35,
+    "curl jq tinyproxy /usr/bin/ansible-inventory /usr/lib/python3/dist-packages/aiosmtpd",
+    "nbdinfo qemu-img fio mkfs.ext4 sfdisk bsdtar xorriso /bin/busybox",
+    "restic garage /usr/share/zoneinfo/Europe/Berlin",
+];
+
+const BROWSER_TOOLS: &[&str] = &[NETWORK_TOOLS, GRUB_TOOLS, Q35, "xorriso qemu-img mke2fs"];
+const RELEASED_TOOLS: &[&str] = &["jq zstd python3 pgrep git"];
+
 /// Names of the build steps that other test steps depend on.
 const PROGRAMS: &[&str] = &["build"];
 /// The steps that build all test executables.
-const TESTS: &[&str] = &["build", "lints"];
+const TESTS: &[&str] = &["build", "build-tests"];
 
 /// All build, lint and test steps of a test run, in the order in which they start.
 static STEPS: &[Step] = &[
     Step::new("format", "cargo fmt", || build::run(&mut cargo(&["fmt", "--all", "--check"]))),
     Step::new("tidy", "rules that no compiler checks", tidy::run),
-    Step::new("web", "lints, types, unit tests and build of the web console", web::check),
-    Step::new("build", "builds and lints the programs and the end-to-end tests", || {
+    Step::new("build", "builds the programs and the end-to-end tests", || {
         suites::build_programs(&END_TO_END)
     }),
-    Step::new("lints", "builds and lints all other tests, and the examples", suites::build_tests)
+    Step::new("build-tests", "builds all other tests, and the examples", suites::build_tests)
         .needs(PROGRAMS)
         .background(),
-    Step::new("doc-tests", "examples in doc comments", suites::doc_tests).needs(PROGRAMS).background(),
     Step::new("simulations", "simulations on a simulated clock", suites::simulations)
         .needs(TESTS)
         .background(),
+    Step::new("smoke", "the main end-to-end tests, on loopback", smoke).needs(PROGRAMS),
+    Step::new("unit", "unit and integration tests of all crates", || suites::unit(&END_TO_END))
+        .needs(TESTS)
+        .tools(UNIT_TOOLS),
+    // The runner has made clippy the compiler of the builds above, so this step only confirms that they are complete.
+    Step::new(runner::LINTS, "clippy on all crates, tests and examples", suites::build_tests)
+        .needs(TESTS)
+        .full(),
+    Step::new("dependencies", "licences and sources of the libraries", dependencies)
+        .tools(&["cargo-deny"])
+        .full(),
+    Step::new("web", "lints, types, unit tests and build of the web console", web::check).full(),
     Step::new("packages", "installs, upgrades and removes the packages", || package::in_short(&programs()))
         .needs(PROGRAMS)
-        .only_with_kvm(),
-    Step::new("e2e", "end-to-end tests with real daemons", end_to_end).needs(PROGRAMS),
+        .tools(&[NETWORK_TOOLS])
+        .only_as_root()
+        .only_with_kvm()
+        .full(),
+    Step::new("e2e", "all other end-to-end tests", end_to_end)
+        .needs(PROGRAMS)
+        .tools(END_TO_END_TOOLS)
+        .only_as_root()
+        .full(),
     Step::new("browser", "the web console in Chromium", || web::visit_in_short(&programs()))
         .needs(PROGRAMS)
-        .only_with_kvm(),
+        .tools(BROWSER_TOOLS)
+        .only_as_root()
+        .only_with_kvm()
+        .full(),
     Step::new("released", "compatibility with released versions", || released::run(&programs(), has_kvm()))
-        .needs(PROGRAMS),
-    Step::new("unit", "unit and integration tests of all crates", || suites::unit(&END_TO_END, has_kvm()))
-        .needs(TESTS),
+        .needs(PROGRAMS)
+        .tools(RELEASED_TOOLS)
+        .only_as_root()
+        .full(),
     // Only idle-priority steps may run beside the lab step: its guests report a stall if the lab machine gets no CPU
     // for 20 seconds.
     Step::new("lab", "unmodified Linux guests", || if has_kvm() { lab::quick() } else { lab::stand_in() })
-        .needs(TESTS),
+        .needs(TESTS)
+        .full(),
     Step::new("chaos", "a campaign of three minutes", || chaos(&CAMPAIGN))
         .needs(PROGRAMS)
+        .only_as_root()
         .only_with_kvm()
-        .exclusive(),
-    Step::new("long-tests", "tests that are marked as long", long_tests).needs(TESTS).long(),
-    Step::new("long-released", "compatibility with the programs of 0.1", || released::run_older(&programs()))
-        .needs(PROGRAMS)
+        .exclusive()
+        .full(),
+    Step::new("long-tests", "tests that are marked as long", long_tests)
+        .needs(TESTS)
+        .tools(&["virtualenv mmdebstrap minio ntfy grpcurl"])
         .long(),
+    Step::new("long-footprint", "the memory of the release programs", long_footprint)
+        .needs(PROGRAMS)
+        .only_with_kvm()
+        .long(),
+    Step::new("long-released", "compatibility with the programs of all releases", || {
+        released::run_older(&programs())
+    })
+    .needs(PROGRAMS)
+    .tools(RELEASED_TOOLS)
+    .long(),
     Step::new("long-openapi", "Schemathesis and a generated client", long_openapi)
         .needs(PROGRAMS)
+        .tools(&[NETWORK_TOOLS, "virtualenv curl jq"])
         .only_with_kvm()
         .long(),
     Step::new("long-processors", "Linux on recorded CPU models", lab::processors::run).long(),
@@ -96,9 +183,13 @@ static STEPS: &[Step] = &[
     Step::new("long-packages", "the packages in a clean Debian", || package::at_length(&programs()))
         .needs(PROGRAMS)
         .long(),
-    Step::new("long-browser", "all journeys through the web console", || web::visit_at_length(&programs()))
-        .needs(PROGRAMS)
-        .long(),
+    Step::new("long-browser", "all journeys through the web console", || {
+        ["guest", "busybox"].into_iter().try_for_each(machine::prepare_recipe)?;
+        web::visit_at_length(&programs())
+    })
+    .tools(BROWSER_TOOLS)
+    .needs(PROGRAMS)
+    .long(),
     Step::new("long-simulations", "the simulated pool without each safety rule", long_simulations).long(),
     Step::new("long-scenarios", "all chaos scenarios", || chaos(&["scenario", "all"])).needs(PROGRAMS).long(),
     Step::new("long-mistakes", "each operator mistake ten times", || chaos(&["people"]))
@@ -110,6 +201,7 @@ static STEPS: &[Step] = &[
     Step::new("long-chaos-q35", "a campaign with VMs of both machines", || {
         chaos(&["--q35-vms", "1", "--minutes", "10"])
     })
+    .tools(&[Q35])
     .needs(PROGRAMS)
     .long(),
     Step::new("long-lab", "all usual lab scenarios", || lab::run::<&str>(&[], Profile::Release)).long(),
@@ -125,19 +217,31 @@ fn programs() -> PathBuf {
 }
 
 fn chaos(arguments: &[&str]) -> Result<()> {
+    install(&[NETWORK_TOOLS, "mkfs.ext4"])?;
     build::run(prebuilt(Command::new(programs().join("chaos")).args(arguments)))
 }
 
-/// Runs the tests with real daemons; without KVM, only those that start no VM.
-fn end_to_end() -> Result<()> {
+/// Runs `cargo deny` without the advisories, which change independently of the commit.
+fn dependencies() -> Result<()> {
+    let Some(program) = skip::tools::find("cargo-deny") else {
+        skip::record("cargo deny", Need::Program("cargo-deny"));
+        return Ok(());
+    };
+    build::run(
+        Command::new(program).args(["check", "licenses", "bans", "sources"]).current_dir(workspace_dir()),
+    )
+}
+
+fn smoke() -> Result<()> {
     all_files_are_built(&workspace_dir().join("tests/tests"))?;
-    if has_kvm() {
-        return suites::end_to_end(&END_TO_END, &[]);
-    }
-    println!(
-        "not run without KVM: the end-to-end tests with VMs, which take hours in the lab (`cargo xtask lab tests`)"
-    );
-    suites::end_to_end(&[lab::WITHOUT_KVM], &[])
+    suites::check_filters(SMOKE)?;
+    suites::end_to_end(&END_TO_END, SMOKE)
+}
+
+fn end_to_end() -> Result<()> {
+    machine::prepare_recipe("guest")?;
+    guest_files_of(&programs())?;
+    suites::end_to_end(&END_TO_END, &SMOKE.iter().flat_map(|filter| ["--skip", filter]).collect::<Vec<_>>())
 }
 
 /// Checks that every file and directory of the end-to-end tests is declared as a module. The compiler silently ignores
@@ -170,17 +274,23 @@ fn all_files_are_built(tests: &Path) -> Result<()> {
 
 /// Runs the long tests, except those that have steps of their own.
 fn long_tests() -> Result<()> {
-    machine::prepare_long_tests()?;
-    suites::ignored("sim", &[lab::processors::TEST, lab::kubernetes::TEST, SYSTEMS])
+    install(&[UNIT_TOOLS, END_TO_END_TOOLS].concat())?;
+    machine::prepare_recipe("guest")?;
+    suites::ignored("sim", &[lab::processors::TEST, lab::kubernetes::TEST, SYSTEMS, FOOTPRINT])
+}
+
+fn long_footprint() -> Result<()> {
+    build::programs(Profile::Release)?;
+    suites::end_to_end(&END_TO_END, &["--ignored", FOOTPRINT])
 }
 
 fn long_openapi() -> Result<()> {
-    machine::prepare_python()?;
     build::run(Command::new(workspace_dir().join("tests/openapi/run")).arg(programs()))
 }
 
 fn long_q35() -> Result<()> {
-    machine::prepare_systems()?;
+    install(END_TO_END_TOOLS)?;
+    machine::prepare_recipe("installer")?;
     suites::end_to_end(&END_TO_END, &["--ignored", SYSTEMS])
 }
 
@@ -194,29 +304,48 @@ fn long_simulations() -> Result<()> {
 
 /// Prepares this machine for testing and runs the test steps that the options select.
 pub fn run(options: &Options) -> Result<()> {
+    if let Some(name) = &options.package {
+        return one_crate::run(name, &options.filters);
+    }
     let chosen = plan::choose(STEPS, options)?;
     let records = Records::open(has_kvm())?;
     if options.list {
         report::list(&chosen, &records);
         return Ok(());
     }
-    if !Uid::effective().is_root() {
-        bail!(
-            "the tests make network namespaces and small disks: run `sudo -E $(command -v cargo) xtask test`"
-        );
-    }
-    machine::prepare_test()?;
-    machine::prepare_lab()?;
-    if let Some(why) = machine::kvm_is_missing() {
-        println!("{why}: the lab runs a subset of the tests that need it");
-    }
     let is_done = |step: &Step| options.resume && records.get(step.name).is_some_and(|it| it.passed);
     let planned = plan::plan(STEPS, &chosen, has_kvm(), is_done);
+    let missing = prepare(&planned)?;
     let run = runner::run(&planned, &records)?;
     report::summary(&report::shown(STEPS, &chosen, &planned), &run, &records, has_kvm());
+    if let Some(missing) = missing {
+        println!("{missing}");
+    }
     let failed: Vec<_> = run.outcomes.iter().filter(|(_, it)| !it.passed).map(|(name, _)| *name).collect();
     ensure!(failed.is_empty(), "failed: {}; `--only STEP` repeats a step", failed.join(", "));
     Ok(())
+}
+
+/// Installs the tools of these steps. Without root the steps run anyway, and the result names the missing packages.
+fn prepare(steps: &[&Step]) -> Result<Option<anyhow::Error>> {
+    let privileged: Vec<_> = steps.iter().filter(|step| step.needs_root).map(|step| step.name).collect();
+    ensure!(
+        privileged.is_empty() || Need::Root.is_met(),
+        "root is needed for {}: repeat the command with `sudo -E $(command -v cargo)`",
+        privileged.join(", ")
+    );
+    if let Some(why) = machine::kvm_is_missing() {
+        println!(
+            "{why}: tests that need KVM are skipped, and the step `lab` runs some of them under emulation"
+        );
+    }
+    match install(&steps.iter().flat_map(|step| step.tools).copied().collect::<Vec<_>>()) {
+        Err(missing) if !Need::Root.is_met() => {
+            println!("some tests will be skipped: {missing}");
+            Ok(Some(missing))
+        }
+        installed => installed.map(|()| None),
+    }
 }
 
 /// Runs one step in this process, which the runner has started for it.
@@ -225,7 +354,17 @@ pub fn run_step(name: &str) -> Result<()> {
     if step.is_background {
         runner::exit_with_parent();
     }
-    (step.run)()
+    (step.run)()?;
+    // Root has installed the step's tools, so a test that still lacks one would never run in the check.
+    let skipped = Skipped::read(&record::skips_file(&record::directory(), name))?;
+    let unexpected = skipped.iter().filter(|it| !it.is_allowed && Need::Root.is_met());
+    let lines: Vec<_> = unexpected.map(|it| format!("{} {}", it.test, it.reason)).collect();
+    ensure!(
+        lines.is_empty(),
+        "the step {name} must not skip these tests; add their tools to it:\n{}",
+        lines.join("\n")
+    );
+    Ok(())
 }
 
 #[cfg(test)]
@@ -241,6 +380,21 @@ mod tests {
                 let needed = earlier(name).unwrap_or_else(|| panic!("{} needs {name}", step.name));
                 assert!(needed.needs.iter().all(|it| step.needs.contains(it)), "{}: {name}", step.name);
             }
+        }
+    }
+
+    #[test]
+    fn default_steps_need_no_root_and_ci_continues_right_after_them() {
+        assert!(STEPS.is_sorted_by_key(|step| step.tier));
+        let (default, rest) = STEPS.split_at(STEPS.partition_point(|step| step.tier == step::Tier::Default));
+        assert!(default.iter().all(|step| !step.needs_root));
+        assert!(include_str!("../../../.ci/run").contains(&format!("--full --from {}", rest[0].name)));
+    }
+
+    #[test]
+    fn every_tool_of_a_step_has_a_package() {
+        for name in STEPS.iter().flat_map(|step| step.tools).flat_map(|list| list.split(' ')) {
+            assert!(skip::tools::source(name).is_some(), "{name}");
         }
     }
 

@@ -1,11 +1,14 @@
 //! Selects the steps that `cargo xtask test` runs, based on its command line.
 
-use super::step::Step;
+use super::step::{Step, Tier};
 use anyhow::{Context, Result};
 
 /// The options of `cargo xtask test`.
 #[derive(Debug, Default, clap::Args)]
 pub struct Options {
+    /// Runs the whole check, which must pass before a change lands; needs root
+    #[arg(long, conflicts_with = "long")]
+    pub full: bool,
     /// Runs the long steps instead, which take hours, and continues after a failure
     #[arg(long)]
     pub long: bool,
@@ -21,6 +24,12 @@ pub struct Options {
     /// Skips the steps that have passed for this commit, if the working tree is clean
     #[arg(long)]
     pub resume: bool,
+    /// Runs the tests of one crate instead, with the libraries of the workspace's build
+    #[arg(short, long, value_name = "CRATE", conflicts_with_all = ["full", "long", "list", "only", "from", "resume"])]
+    pub package: Option<String>,
+    /// Filters for the names of the crate's tests, and after `--` options of the test harness
+    #[arg(requires = "package")]
+    pub filters: Vec<String>,
 }
 
 /// Looks up a test step by name.
@@ -37,12 +46,17 @@ pub fn choose<'a>(steps: &'a [Step], options: &Options) -> Result<Vec<&'a Step>>
         let named = options.only.iter().map(|name| find(steps, name)).collect::<Result<Vec<_>>>()?;
         return Ok(steps.iter().filter(|step| step.is_in(&named)).collect());
     }
+    let tiers = match (options.long, options.full) {
+        (true, _) => Tier::Long..=Tier::Long,
+        (_, true) => Tier::Default..=Tier::Full,
+        _ => Tier::Default..=Tier::Default,
+    };
     let Some(name) = &options.from else {
-        return Ok(steps.iter().filter(|step| step.is_long == options.long).collect());
+        return Ok(steps.iter().filter(|step| tiers.contains(&step.tier)).collect());
     };
     let first = find(steps, name)?;
     let rest = steps.iter().skip_while(|step| step.name != first.name);
-    Ok(rest.filter(|step| !step.is_long || first.is_long || options.long).collect())
+    Ok(rest.filter(|step| step.tier <= first.tier.max(*tiers.end())).collect())
 }
 
 /// Returns the test steps to run: those in `chosen` that this machine can run and that aren't done yet, plus the build
@@ -72,7 +86,7 @@ mod tests {
         step("format"),
         step("build"),
         step("unit").needs(&["build"]),
-        step("chaos").needs(&["build"]).only_with_kvm(),
+        step("chaos").needs(&["build"]).only_with_kvm().full(),
         step("soak").needs(&["build"]).long(),
         step("lab").long(),
     ];
@@ -93,13 +107,16 @@ mod tests {
     #[test]
     fn options_choose_steps_in_their_order_with_the_builds_that_they_need() {
         for (arguments, expected) in [
-            ("", "format build unit chaos"),
+            ("", "format build unit"),
+            ("--full", "format build unit chaos"),
             ("--long", "build soak lab"),
             ("--only format", "format"),
             ("--only chaos,format --only chaos", "format build chaos"),
             ("--only lab", "lab"),
             ("--long --only unit", "build unit"),
-            ("--from unit", "build unit chaos"),
+            ("--from unit", "build unit"),
+            ("--full --from unit", "build unit chaos"),
+            ("--from chaos", "build chaos"),
             ("--from soak", "build soak lab"),
             ("--long --from lab", "lab"),
             ("--long --from chaos", "build chaos soak lab"),
@@ -110,14 +127,14 @@ mod tests {
 
     #[test]
     fn a_step_that_is_done_runs_again_only_as_the_build_of_another() {
-        assert_eq!(planned("", true, &["format", "build", "unit"]).unwrap(), "build chaos");
-        assert_eq!(planned("", true, &["format", "build", "unit", "chaos"]).unwrap(), "");
+        assert_eq!(planned("--full", true, &["format", "build", "unit"]).unwrap(), "build chaos");
+        assert_eq!(planned("--full", true, &["format", "build", "unit", "chaos"]).unwrap(), "");
         assert_eq!(planned("--long", true, &["soak"]).unwrap(), "lab");
     }
 
     #[test]
     fn steps_that_need_kvm_are_skipped_without_it() {
-        assert_eq!(planned("", false, &[]).unwrap(), "format build unit");
+        assert_eq!(planned("--full", false, &[]).unwrap(), "format build unit");
     }
 
     #[test]

@@ -1,18 +1,23 @@
 //! Stores the last result of each step of the project's checks in `target/check/STEP.json`.
 //!
-//! A later run reuses a result only if both runs have the same commit, a clean working tree, and the same KVM
-//! availability.
+//! A later run reuses a result only if both runs have the same commit, a clean working tree, and the same
+//! access to KVM and root.
 
-use ::tests::binaries::{target_root, workspace_dir};
+use crate::build::git;
+use ::tests::binaries::target_root;
 use anyhow::{Context, Result};
 use serde::{Deserialize, Serialize};
 use std::fs;
-use std::path::PathBuf;
-use std::process::Command;
+use std::path::{Path, PathBuf};
 
 /// Returns the directory in which test runs store their results and logs.
 pub fn directory() -> PathBuf {
     target_root().join("check")
+}
+
+/// Returns the file in `directory` that lists the skipped tests of a step's last run.
+pub fn skips_file(directory: &Path, step: &str) -> PathBuf {
+    directory.join(format!("{step}.skipped"))
 }
 
 /// The result and duration of one step of `cargo xtask test`.
@@ -22,6 +27,8 @@ pub struct Outcome {
     pub wall_seconds: f64,
     /// User and system CPU time of the test step, including the child processes that it waited for.
     pub cpu_seconds: f64,
+    /// The number of tests that could not run.
+    pub skipped: usize,
 }
 
 /// The git commit and machine configuration with which a test step ran.
@@ -31,22 +38,14 @@ struct Subject {
     commit: Option<String>,
     is_clean: bool,
     has_kvm: bool,
+    is_root: bool,
 }
 
 impl Subject {
     fn current(has_kvm: bool) -> Self {
         let is_clean = git(&["status", "--porcelain"]).is_some_and(|changes| changes.is_empty());
-        Self { commit: git(&["rev-parse", "HEAD"]), is_clean, has_kvm }
+        Self { commit: git(&["rev-parse", "HEAD"]), is_clean, has_kvm, is_root: skip::Need::Root.is_met() }
     }
-}
-
-fn git(arguments: &[&str]) -> Option<String> {
-    let root = workspace_dir();
-    let mut git = Command::new("git");
-    // Set `safe.directory`, because the tests may run as root in a repository that belongs to another user.
-    git.args(["--no-optional-locks", "-c", &format!("safe.directory={}", root.display())]);
-    let output = git.args(arguments).current_dir(root).output().ok().filter(|it| it.status.success())?;
-    Some(String::from_utf8_lossy(&output.stdout).trim().to_owned())
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -111,11 +110,12 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let records =
             |subject: &Subject| Records { directory: dir.path().to_owned(), subject: subject.clone() };
-        let clean = Subject { commit: Some("a".to_owned()), is_clean: true, has_kvm: true };
+        let clean = Subject { commit: Some("a".to_owned()), is_clean: true, has_kvm: true, is_root: true };
         let dirty = Subject { is_clean: false, ..clean.clone() };
         let later = Subject { commit: Some("b".to_owned()), ..clean.clone() };
         let without_kvm = Subject { has_kvm: false, ..clean.clone() };
-        let outcome = Outcome { passed: true, wall_seconds: 2.0, cpu_seconds: 1.5 };
+        let without_root = Subject { is_root: false, ..clean.clone() };
+        let outcome = Outcome { passed: true, wall_seconds: 2.0, cpu_seconds: 1.5, skipped: 0 };
         for (at_start, at_end, reader, counts) in [
             (&clean, &clean, &clean, true),
             (&clean, &clean, &later, false),
@@ -124,6 +124,7 @@ mod tests {
             (&dirty, &clean, &clean, false),
             (&clean, &dirty, &clean, false),
             (&clean, &later, &clean, false),
+            (&without_root, &without_root, &clean, false),
             (&without_kvm, &without_kvm, &clean, false),
         ] {
             records(at_start).put_at("unit", outcome, at_end).unwrap();

@@ -1,8 +1,10 @@
 //! Prints the list of steps and the results of a run.
 
-use super::record::{Outcome, Records};
+use super::record::{self, Outcome, Records};
 use super::runner::Run;
-use super::step::Step;
+use super::step::{Step, Tier};
+use skip::Skipped;
+use std::collections::BTreeMap;
 
 /// How many of the slowest tests are listed.
 const SLOWEST_TESTS: usize = 15;
@@ -17,8 +19,11 @@ pub fn list(steps: &[&Step], records: &Records) {
 /// Returns the test steps to list in the summary. If any long-running step is chosen, all of them are listed, so that a
 /// run split into several invocations ends with a complete table.
 pub fn shown<'a>(steps: &'a [Step], chosen: &[&Step], planned: &[&Step]) -> Vec<&'a Step> {
-    let is_long = chosen.iter().any(|step| step.is_long);
-    steps.iter().filter(|step| step.is_in(chosen) || step.is_in(planned) || is_long && step.is_long).collect()
+    let is_long = chosen.iter().any(|step| step.tier == Tier::Long);
+    steps
+        .iter()
+        .filter(|step| step.is_in(chosen) || step.is_in(planned) || is_long && step.tier == Tier::Long)
+        .collect()
 }
 
 /// Prints the slowest tests, and the result and times of each step.
@@ -30,8 +35,9 @@ pub fn summary(steps: &[&Step], run: &Run, records: &Records, has_kvm: bool) {
     for (seconds, name) in slowest {
         println!("{seconds:>7.1} s  {name}");
     }
+    print_skips(run);
     println!("── results for commit {}", records.commit());
-    println!("{:<17} {:<7} {:>9} {:>9}", "step", "result", "wall", "CPU");
+    println!("{:<17} {:<7} {:>9} {:>9} {:>8}", "step", "result", "wall", "CPU", "skipped");
     for step in steps {
         let now = run.outcomes.iter().find(|(name, _)| *name == step.name).map(|(_, outcome)| *outcome);
         match (now, records.get(step.name)) {
@@ -45,12 +51,35 @@ pub fn summary(steps: &[&Step], run: &Run, records: &Records, has_kvm: bool) {
     }
     let cpu_seconds = run.outcomes.iter().fold(0.0, |sum, (_, outcome)| sum + outcome.cpu_seconds);
     let passed = run.outcomes.iter().all(|(_, outcome)| outcome.passed);
-    row("this run", Outcome { passed, wall_seconds: run.wall_seconds, cpu_seconds }, "");
+    let skipped = run.outcomes.iter().map(|(_, outcome)| outcome.skipped).sum();
+    row("this run", Outcome { passed, wall_seconds: run.wall_seconds, cpu_seconds, skipped }, "");
+}
+
+/// Prints the number of skipped tests for each reason.
+fn print_skips(run: &Run) {
+    let mut counts = BTreeMap::<_, usize>::new();
+    for (step, _) in &run.outcomes {
+        for skipped in Skipped::read(&record::skips_file(&record::directory(), step)).unwrap_or_default() {
+            *counts.entry(skipped.reason).or_default() += 1;
+        }
+    }
+    if !counts.is_empty() {
+        println!(
+            "── skipped tests; {} lists them",
+            record::skips_file(&record::directory(), "STEP").display()
+        );
+    }
+    for (reason, count) in counts {
+        println!("{count:>7}  {reason}");
+    }
 }
 
 fn row(name: &str, outcome: Outcome, note: &str) {
-    let Outcome { wall_seconds, cpu_seconds, .. } = outcome;
-    println!("{name:<17} {:<7} {wall_seconds:>7.1} s {cpu_seconds:>7.1} s{note}", verdict(outcome));
+    let Outcome { wall_seconds, cpu_seconds, skipped, .. } = outcome;
+    println!(
+        "{name:<17} {:<7} {wall_seconds:>7.1} s {cpu_seconds:>7.1} s {skipped:>8}{note}",
+        verdict(outcome)
+    );
 }
 
 fn verdict(outcome: Outcome) -> &'static str {

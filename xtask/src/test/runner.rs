@@ -5,17 +5,18 @@
 //! long one.
 
 use super::record::{self, Outcome, Records};
-use super::step::Step;
+use super::step::{Step, Tier};
 use ::tests::turn::TIMES_VARIABLE;
 use anyhow::{Context, Result};
 use nix::libc;
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::{getpgrp, setsid};
+use skip::Skipped;
 use std::collections::VecDeque;
 use std::fs::{self, File};
 use std::io::{self, Write as _};
 use std::os::unix::process::CommandExt as _;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{ChildStdin, Command, Stdio};
 use std::sync::mpsc::{self, Receiver, Sender};
 use std::thread;
@@ -23,6 +24,9 @@ use std::time::Instant;
 
 /// Name of the hidden xtask subcommand that runs one test step.
 pub const STEP_COMMAND: &str = "test-step";
+
+/// The step that needs [`SETTINGS`]. All steps of its run use them, so that they share one build.
+pub const LINTS: &str = "lints";
 
 /// The build settings, as lines of `NAME=VALUE`.
 const SETTINGS: &str = include_str!("../../../.ci/env");
@@ -48,7 +52,10 @@ pub fn run(steps: &[&'static Step], records: &Records) -> Result<Run> {
     let times = tempfile::NamedTempFile::new().context("create a file for the times of tests")?;
     let command = |step: &Step| {
         let mut command = Command::new(&program);
-        command.args([STEP_COMMAND, step.name]).envs(settings()).env(TIMES_VARIABLE, times.path());
+        command.args([STEP_COMMAND, step.name]).env(TIMES_VARIABLE, times.path());
+        if steps.iter().any(|step| step.name == LINTS) {
+            command.envs(settings());
+        }
         command
     };
     let start = Instant::now();
@@ -130,7 +137,7 @@ impl<'a> Runner<'a> {
             }
             record(step.name, outcome)?;
             outcomes.push((step.name, outcome));
-            if !outcome.passed && !step.is_long {
+            if !outcome.passed && step.tier != Tier::Long {
                 // If a step that is not a long one fails, cancel all other steps. A running foreground step is left to
                 // finish, so that it can clean up.
                 waiting.clear();
@@ -190,9 +197,12 @@ impl<'a> Runner<'a> {
     /// Starts a test step's process, and a thread that reports when the process exits.
     fn spawn(&self, step: &'static Step, command: &mut Command) -> Result<(u32, Option<ChildStdin>)> {
         let start = Instant::now();
+        let skips = record::skips_file(&self.logs, step.name);
+        File::create(&skips).with_context(|| format!("create {}", skips.display()))?;
+        command.env(skip::RECORDS_VARIABLE, &skips);
         let mut child = command.spawn().with_context(|| format!("start the step {}", step.name))?;
         let (pid, ended) = (child.id(), self.ended.0.clone());
-        thread::spawn(move || ended.send((step, wait(pid, start))).is_ok());
+        thread::spawn(move || ended.send((step, wait(pid, start, &skips))).is_ok());
         Ok((pid, child.stdin.take()))
     }
 
@@ -219,7 +229,7 @@ fn enter_idle_session() -> io::Result<()> {
 }
 
 /// Waits for a child process. Unlike `Child::wait`, this also gets its CPU time.
-fn wait(pid: u32, start: Instant) -> io::Result<Outcome> {
+fn wait(pid: u32, start: Instant, skips: &Path) -> io::Result<Outcome> {
     let mut status = 0;
     // SAFETY: `rusage` consists of integers, for which zero is valid.
     let mut usage: libc::rusage = unsafe { std::mem::zeroed() };
@@ -228,6 +238,7 @@ fn wait(pid: u32, start: Instant) -> io::Result<Outcome> {
     let seconds = |time: libc::timeval| time.tv_sec as f64 + time.tv_usec as f64 / 1e6;
     Ok(Outcome {
         passed: status == 0,
+        skipped: Skipped::read(skips)?.len(),
         wall_seconds: start.elapsed().as_secs_f64(),
         cpu_seconds: seconds(usage.ru_utime) + seconds(usage.ru_stime),
     })

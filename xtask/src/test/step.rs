@@ -2,6 +2,17 @@
 
 use anyhow::Result;
 
+/// The smallest command that includes a step.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Tier {
+    /// `cargo xtask test`, which any user can run.
+    Default,
+    /// `--full`, which includes the default steps.
+    Full,
+    /// `--long`, which includes no other tier. A failure of such a step doesn't stop the run.
+    Long,
+}
+
 /// One step of the repository's `cargo xtask` test run.
 #[derive(Debug)]
 pub struct Step {
@@ -12,8 +23,11 @@ pub struct Step {
     /// The steps that build the programs that this step runs, including indirect ones. They always run first, so that a
     /// stale program is never tested.
     pub needs: &'static [&'static str],
-    /// Whether the test step is one of those that `--long` adds. A failure of such a step doesn't stop the run.
-    pub is_long: bool,
+    pub tier: Tier,
+    /// Lists of the tools that are installed before the run.
+    pub tools: &'static [&'static str],
+    /// Whether a run with this step is refused without root.
+    pub needs_root: bool,
     /// Whether this test step runs in the background, at idle priority, while later steps run. Such a step must have no
     /// real-time deadline.
     pub is_background: bool,
@@ -25,16 +39,39 @@ pub struct Step {
 
 impl Step {
     pub const fn new(name: &'static str, about: &'static str, run: fn() -> Result<()>) -> Self {
-        let (is_long, is_background, is_exclusive, needs_kvm) = (false, false, false, false);
-        Self { name, about, run, needs: &[], is_long, is_background, is_exclusive, needs_kvm }
+        let (needs_root, is_background, is_exclusive, needs_kvm) = (false, false, false, false);
+        Self {
+            name,
+            about,
+            run,
+            needs: &[],
+            tier: Tier::Default,
+            tools: &[],
+            needs_root,
+            is_background,
+            is_exclusive,
+            needs_kvm,
+        }
     }
 
     pub const fn needs(self, needs: &'static [&'static str]) -> Self {
         Self { needs, ..self }
     }
 
+    pub const fn tools(self, tools: &'static [&'static str]) -> Self {
+        Self { tools, ..self }
+    }
+
+    pub const fn only_as_root(self) -> Self {
+        Self { needs_root: true, ..self }
+    }
+
+    pub const fn full(self) -> Self {
+        Self { tier: Tier::Full, ..self }
+    }
+
     pub const fn long(self) -> Self {
-        Self { is_long: true, ..self.exclusive() }
+        Self { tier: Tier::Long, ..self.exclusive().only_as_root() }
     }
 
     pub const fn background(self) -> Self {

@@ -6,8 +6,7 @@
 use super::record;
 use crate::build::{Profile, cargo, prebuilt};
 use crate::together::{self, Job};
-use ::tests::binaries::{ALL_PACKAGES, PROGRAMS, build_probe, forget_this_package};
-use ::tests::containers::guest_files_of;
+use ::tests::binaries::{PROGRAMS, build_probe, forget_this_package};
 use ::tests::preload::kvm_placeholder;
 use ::tests::turn::TIMES_VARIABLE;
 use anyhow::{Context, Result, ensure};
@@ -21,12 +20,6 @@ use std::process::{Command, Stdio};
 /// Files in which the builds list their test executables for later steps.
 const END_TO_END_LIST: &str = "e2e-executables.json";
 const FULL_LIST: &str = "all-executables.json";
-
-/// Packages whose integration tests start machines.
-const NEED_KVM: [&str; 3] = ["vmm", "poold-vm", "pool-csi"];
-
-/// Unit tests that create a machine: a package and a filter for test names.
-const UNIT_TESTS_WITH_KVM: [(&str, &str); 2] = [("vmm", "machine::tests::"), ("vmm", "slots::tests::")];
 
 /// Package whose unit tests create pools, which refuse a host without `/dev/kvm`.
 const CREATES_POOLS: &str = "poold";
@@ -83,7 +76,8 @@ impl Suite {
     }
 
     fn command(&self) -> Command {
-        let mut command = Command::new(&self.executable);
+        let mut command = Command::new(Profile::Dev.directory().join("test-runner"));
+        command.arg(&self.executable);
         prebuilt(forget_this_package(command.current_dir(&self.directory)));
         command
     }
@@ -98,20 +92,16 @@ impl Suite {
     }
 }
 
-/// Builds the programs, these integration tests, the probe guest and the guest files of containers.
+/// Builds the programs, these integration tests and the probe guest.
 pub fn build_programs(end_to_end: &[&str]) -> Result<()> {
     let tests = end_to_end.iter().flat_map(|name| ["--test", name]);
     build(cargo(&["build", "--workspace", PROGRAMS]).args(tests), END_TO_END_LIST)?;
-    guest_files_of(&Profile::Dev.directory())?;
     build_probe().map(drop)
 }
 
 /// Builds all tests and examples.
 pub fn build_tests() -> Result<()> {
-    build(
-        &mut cargo(&["build", "--workspace", "--profile", "test", "--tests", "--examples", "--keep-going"]),
-        FULL_LIST,
-    )
+    build(&mut cargo(&["build", "--workspace", "--tests", "--examples", "--keep-going"]), FULL_LIST)
 }
 
 /// Runs a build, and writes its test executables to the file `list`.
@@ -151,6 +141,17 @@ pub fn end_to_end(names: &[&str], arguments: &[&str]) -> Result<()> {
     Ok(())
 }
 
+/// Fails if one of the filters matches no end-to-end test, as after a test was renamed.
+pub fn check_filters(filters: &[&str]) -> Result<()> {
+    let mut names = String::new();
+    for suite in built(END_TO_END_LIST)? {
+        names += &String::from_utf8_lossy(&suite.command().arg("--list").output()?.stdout);
+    }
+    let unused: Vec<_> = filters.iter().filter(|filter| !names.contains(**filter)).collect();
+    ensure!(unused.is_empty(), "no end-to-end test matches {unused:?}");
+    Ok(())
+}
+
 /// Runs the tests that [`SIMULATIONS`] names.
 pub fn simulations() -> Result<()> {
     let jobs = built(FULL_LIST)?.into_iter().filter_map(|it| Some(it.job(&[it.simulation_filter()?])));
@@ -159,19 +160,17 @@ pub fn simulations() -> Result<()> {
 
 /// Runs all tests except the simulations and the end-to-end tests. They spend half of their time waiting, so two
 /// executables run at a time.
-pub fn unit(end_to_end: &[&str], has_kvm: bool) -> Result<()> {
+pub fn unit(end_to_end: &[&str]) -> Result<()> {
     let (mut unit, mut integration) = (Vec::new(), Vec::new());
     for suite in built(FULL_LIST)?.iter().filter(|suite| !suite.is_one_of(end_to_end)) {
-        let impossible =
-            UNIT_TESTS_WITH_KVM.iter().filter(|(package, _)| !has_kvm && *package == suite.package);
-        let skipped = impossible.map(|(_, filter)| *filter).chain(suite.simulation_filter());
+        let skipped = suite.simulation_filter().into_iter();
         let mut job = suite.job(&skipped.flat_map(|filter| ["--skip", filter]).collect::<Vec<_>>());
         if suite.package == CREATES_POOLS {
             job.command.envs(kvm_placeholder(&record::directory())?);
         }
         if suite.integration.is_none() {
             unit.push(job);
-        } else if has_kvm || !NEED_KVM.contains(&suite.package.as_str()) {
+        } else {
             integration.push(job);
         }
     }
@@ -184,12 +183,6 @@ pub fn ignored(except_package: &str, except_tests: &[&str]) -> Result<()> {
         except_tests.iter().flat_map(|test| ["--skip", test]).chain(["--ignored"]).collect();
     let suites = built(FULL_LIST)?.into_iter().filter(|suite| suite.package != except_package);
     together::run(vec![suites.map(|suite| suite.job(&arguments)).collect()], show)
-}
-
-/// Runs the examples in doc comments, with the libraries that [`build_programs`] has built.
-pub fn doc_tests() -> Result<()> {
-    let mut test = cargo(&["test", "--quiet", "--no-fail-fast", "--profile", "dev", "--doc"]);
-    crate::build::run(prebuilt(test.args(ALL_PACKAGES)))
 }
 
 /// Prints the output of a test executable. The lines of tests that have passed go to the file of test times instead.

@@ -17,6 +17,9 @@ use std::path::{Path, PathBuf};
 /// Maximum number of lines in a source file, so that a reader can keep it in mind.
 const FILE_LINES_MAX: usize = 600;
 
+/// Maximum size of a tracked file. The largest are the stored pools of releases.
+const FILE_BYTES_MAX: usize = 3_000_000;
+
 /// Maximum number of source files in one directory, not counting its `mod.rs`, `lib.rs` or `main.rs`.
 const FOLDER_FILES_MAX: usize = 30;
 
@@ -65,6 +68,9 @@ pub fn run() -> Result<()> {
             Some("toml" | "proto" | "sh") => check_text(shown, &read(path)?, &mut wrong),
             _ => {}
         }
+    }
+    for name in crate::build::git(&["ls-files"]).unwrap_or_default().lines() {
+        check_binary(Path::new(name), &fs::read(root.join(name)).unwrap_or_default(), &mut wrong);
     }
     check_folders(sources.keys(), &mut wrong);
     let crates = crates::read(&sources, &mut wrong);
@@ -164,6 +170,16 @@ fn check_folders<'a>(sources: impl Iterator<Item = &'a PathBuf>, wrong: &mut Vec
     }
 }
 
+/// Keeps executables and large files out of the repository, whose history would carry them for ever.
+fn check_binary(path: &Path, content: &[u8], wrong: &mut Vec<String>) {
+    if content.starts_with(b"\x7fELF") || content.len() > FILE_BYTES_MAX {
+        wrong.push(format!(
+            "{}: an executable, or over {FILE_BYTES_MAX} bytes: build it into a cache",
+            path.display()
+        ));
+    }
+}
+
 fn check_text(path: &Path, text: &str, wrong: &mut Vec<String>) {
     for (number, line) in text.lines().enumerate() {
         if line.ends_with([' ', '\t']) {
@@ -209,6 +225,17 @@ fn check_members(root: &Path, wrong: &mut Vec<String>) -> Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn executables_and_large_files_are_rejected() {
+        for (content, count) in
+            [(&b"#!/bin/sh"[..], 0), (b"\x7fELF\x02", 1), (&vec![0; FILE_BYTES_MAX + 1], 1)]
+        {
+            let mut wrong = Vec::new();
+            check_binary(Path::new("file"), content, &mut wrong);
+            assert_eq!(wrong.len(), count);
+        }
+    }
 
     fn found(path: &str, text: &str) -> Vec<String> {
         let mut wrong = Vec::new();

@@ -22,12 +22,11 @@ use std::thread;
 const SPARE_DISK_BYTES: u64 = 4 << 30;
 
 /// Starts a pool and runs the web console's actions against it; `is_long` includes the slow ones.
-#[expect(clippy::print_stdout, reason = "a program that talks to a person")]
 pub fn run(programs: &Path, is_long: bool) -> Result<()> {
     // Network namespaces are required, because one action creates a NAT network that must not affect this machine's
     // network.
     if !Uid::effective().is_root() {
-        println!("skipped the web console action tests: network namespaces need root");
+        skip::record("web/tests/actions.spec.ts", skip::Need::Root);
         return Ok(());
     }
     let binaries = Binaries::in_dir(programs)?;

@@ -97,10 +97,9 @@ fn containers(programs: &Path) -> Result<()> {
 }
 
 /// Returns whether this machine can run the browser tests, and prints the reason if it cannot.
-#[expect(clippy::print_stdout, reason = "a program that talks to a person")]
 fn is_ready() -> Result<bool> {
-    if let Err(missing) = node::require() {
-        println!("skipped the web console's browser tests: {missing}");
+    if node::require().is_err() {
+        skip::record("browser tests of the web console", skip::Need::Program("node"));
         return Ok(false);
     }
     prepare()?;

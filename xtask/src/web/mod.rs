@@ -12,7 +12,6 @@
 //! Chromium.
 
 mod actions;
-mod generate;
 mod journeys;
 mod node;
 mod notices;
@@ -29,9 +28,13 @@ use anyhow::{Context, Result, bail, ensure};
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
+use std::process::Command;
 
 /// File in `web/dist` that holds the hash of the sources it was built from.
 const HASH_FILE: &str = "sources.txt";
+
+/// Directory in `web` with the output of `web-generator`.
+const GENERATED: &str = "src/api/gen";
 
 /// Size budget for the whole web console. `web/tests/sizes.spec.ts` checks how much each page loads.
 const DIST_BYTES_MAX: u64 = 1536 << 10;
@@ -40,12 +43,11 @@ const DIST_BYTES_MAX: u64 = 1536 << 10;
 pub fn run() -> Result<()> {
     let web = workspace_dir().join("web");
     node::prepare(&web)?;
-    generate::run(&web)?;
+    generate(&web.join(GENERATED))?;
     check_and_build(&web, &web.join("dist"))
 }
 
 /// Checks for `cargo xtask test` that the committed `web/dist` matches the current sources.
-#[expect(clippy::print_stdout, reason = "a program that talks to a person")]
 pub fn check() -> Result<()> {
     let web = workspace_dir().join("web");
     let dist = web.join("dist");
@@ -54,20 +56,41 @@ pub fn check() -> Result<()> {
         known.trim() == sources::hash(&web)?,
         "web/dist is out of date: run `cargo xtask web` and commit the changes"
     );
-    if let Err(missing) = node::require() {
-        println!("web/dist matches its source hash; skipped the rebuild: {missing}");
+    if node::require().is_err() {
+        skip::record("lints, unit tests and build of the web console", skip::Need::Program("node"));
         return Ok(());
     }
     node::prepare(&web)?;
     let again = target_root().join("web");
+    generate(&again)?;
+    compare(&web.join(GENERATED), &again)?;
+    fs::remove_dir_all(&again)?;
     check_and_build(&web, &again)?;
-    let (committed, built) = (read(&dist)?, read(&again)?);
+    compare(&dist, &again)
+}
+
+/// Fails unless a committed directory equals the one that was just built.
+fn compare(folder: &Path, again: &Path) -> Result<()> {
+    let (committed, built) = (read(folder)?, read(again)?);
     let differ = |name: &&String| committed.get(*name) != built.get(*name);
     let names: Vec<_> = committed.keys().chain(built.keys()).filter(differ).cloned().collect();
     if !names.is_empty() {
-        bail!("these files of web/dist differ from a new build: {}; run `cargo xtask web`", names.join(", "));
+        bail!(
+            "these files of {} differ from a new build: {}; run `cargo xtask web`",
+            folder.display(),
+            names.join(", ")
+        );
     }
     Ok(())
+}
+
+/// Replaces `folder` with the output of `web-generator`.
+fn generate(folder: &Path) -> Result<()> {
+    let generator = build::selected(&["web-generator"])?.join("web-generator");
+    if folder.exists() {
+        fs::remove_dir_all(folder).with_context(|| format!("empty {}", folder.display()))?;
+    }
+    build::run(Command::new(generator).arg(folder))
 }
 
 fn check_and_build(web: &Path, dist: &Path) -> Result<()> {

@@ -39,6 +39,8 @@ impl Guest {
 
     /// Runs a script in the directory, with mounts of its own.
     pub fn run(&self, script: &str) {
+        skip::require(skip::Need::Root);
+        skip::require_tools(script);
         let mut shell = Command::new("unshare");
         shell.args(["--mount", "bash", "-ec", &format!("PATH=$PATH:/usr/sbin; umask 22; {script}")]);
         // These let mkfs.xfs create a small file system.

@@ -45,7 +45,7 @@ fn garage_conforms_and_may_restart_or_fill_up() {
     if let Some(target) = enter() {
         return check_confined(&target);
     }
-    let Some(mut server) = S3Server::garage() else { return };
+    let mut server = S3Server::garage();
     check_server(&server, &credentials(&server));
     let store = open(&at(server.url(), &credentials(&server)), Sandbox::None).unwrap();
     store.write("file", "old".into()).unwrap();
@@ -64,7 +64,7 @@ fn minio_conforms_with_a_self_signed_certificate() {
     if let Some(target) = enter() {
         return check_confined(&target);
     }
-    let Some(mut server) = S3Server::minio() else { return };
+    let mut server = S3Server::minio();
     let key = rcgen::KeyPair::generate().unwrap();
     let mut certificate = rcgen::CertificateParams::new([server.address().ip().to_string()]).unwrap();
     certificate.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);

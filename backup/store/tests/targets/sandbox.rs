@@ -17,6 +17,7 @@ fn a_confined_process_uses_files_of_root_but_only_in_its_folder() {
         assert!(symlink("a", "link").is_err());
         return;
     }
+    skip::require(skip::Need::Root);
     for (owner, user) in [(0, 0x7100_0001), (1234, 1234)] {
         let parent = tempfile::tempdir().unwrap();
         let (root, outside) = (parent.path().join("target"), parent.path().join("outside"));
@@ -42,6 +43,7 @@ fn a_full_read_only_or_unmounted_disk_leaves_nothing_behind() {
         fails(target.probe(), "mount it read-write");
         return;
     }
+    skip::require(skip::Need::Root);
     let root = tempfile::tempdir().unwrap();
     let tmpfs = |path: &Path, flags| {
         mount(Some("none"), path, Some("tmpfs"), flags, Some("size=1m,mode=700")).unwrap()

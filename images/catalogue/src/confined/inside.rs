@@ -2,11 +2,11 @@
 
 use super::wire::{DaemonReply, ProcessRequest, PullOrder, UnpackOrder, receive, send};
 use crate::checksums::Checksum;
-use crate::dial::{Connection, Dial, DialError, Dialing};
 use crate::entry::System;
 use crate::proof::Proof;
 use crate::remote_file::RemoteFile;
 use crate::signature::{SignatureError, SignatureVerifier, SignedText, VerifyFuture};
+use pool_http::{Connection, Dial, DialError, Dialing};
 use std::io;
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;

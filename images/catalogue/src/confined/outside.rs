@@ -1,11 +1,11 @@
 //! The daemon's side of the download protocol.
 
 use super::wire::{DaemonReply, ProcessRequest, PullOrder, UnpackOrder, receive, send};
-use crate::dial::{Connection, Dial, DialError};
 use crate::entry::System;
 use crate::proof::Proof;
 use crate::remote_file::RemoteFile;
 use crate::signature::{Gpgv, SignatureVerifier as _, SignedText};
+use pool_http::{Connection, Dial, DialError};
 use std::io;
 use std::os::fd::{AsFd as _, OwnedFd};
 use std::os::unix::net::UnixStream;

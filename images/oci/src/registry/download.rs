@@ -10,7 +10,7 @@ use crate::manifest::{Descriptor, Document, PULLED_MANIFEST, parse, select_platf
 use crate::space::Space;
 use crate::unpack::Progress;
 use catalogue::confined::PullOrder;
-use catalogue::{Http, HttpError};
+use pool_http::{Http, HttpError};
 use std::fs::{self, File, Permissions};
 use std::io::{self, Write as _};
 use std::os::unix::fs::{FileExt as _, PermissionsExt as _};

@@ -2,8 +2,8 @@
 
 use crate::error::ImageError;
 use crate::reference::ReferenceError;
-use catalogue::{HttpError, tls::TlsError};
 use hyper::StatusCode;
+use pool_http::{HttpError, tls::TlsError};
 use std::io;
 
 /// Failure to download an image. Each message includes its cause.

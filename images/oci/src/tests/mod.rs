@@ -80,6 +80,7 @@ fn folder() -> TempDir {
 
 /// Runs a script, and returns its output.
 fn shell(folder: &Path, script: &str) -> Vec<u8> {
+    skip::require_tools(script);
     let output = Command::new("sh").args(["-ec", script]).current_dir(folder).output().unwrap();
     assert!(output.status.success(), "{script}: {}", String::from_utf8_lossy(&output.stderr));
     output.stdout

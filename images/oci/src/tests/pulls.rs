@@ -3,7 +3,8 @@
 use super::*;
 use crate::{Progress, PullError, pull};
 use ::tests::web::{Answer, Web};
-use catalogue::{Http, Resolver, confined::PullOrder};
+use catalogue::confined::PullOrder;
+use pool_http::{Http, Resolver};
 use std::net::TcpListener;
 use std::sync::Arc;
 use types::backup::SecretText;

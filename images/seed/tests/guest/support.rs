@@ -43,7 +43,7 @@ pub fn unpacked(seed: &Seed) -> TempDir {
     let (disk, files) = (folder.path().join("disk"), folder.path().join("files"));
     fs::write(&disk, seed.image().to_vec()).unwrap();
     fs::create_dir(&files).unwrap();
-    run(Command::new("bsdtar").arg("-xf").arg(&disk).arg("-C").arg(&files));
+    run(skip::command("bsdtar").arg("-xf").arg(&disk).arg("-C").arg(&files));
     folder
 }
 

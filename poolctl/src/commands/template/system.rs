@@ -10,8 +10,9 @@ use crate::{
     progress::Upload,
     session::Session,
 };
-use catalogue::{Catalogue, FetchError, Fetcher, LocalImage, Resolver, System, proxy::ProxySettings};
+use catalogue::{Catalogue, FetchError, Fetcher, LocalImage, System};
 use clap::{Args, ValueHint};
+use pool_http::{Resolver, proxy::ProxySettings};
 use proto::v1::{
     FetchTemplatePart, FetchTemplateRequest, Task, TemplateRef, UpdateTemplateRequest,
     template_service_client::TemplateServiceClient,

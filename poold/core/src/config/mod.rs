@@ -7,7 +7,7 @@ pub mod values;
 use crate::hardware::local_facts;
 use crate::identity::write_private;
 use crate::logs::read_filter;
-use catalogue::proxy::{Proxy, ProxySettings, hide_credentials};
+use pool_http::proxy::{Proxy, ProxySettings, hide_credentials};
 use pool_state::features;
 use proto::{HostId, pc::Accelerator, units::text};
 use serde::{Deserialize, Serialize};

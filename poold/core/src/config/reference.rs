@@ -4,7 +4,7 @@
 //! test compares these keys with the parsed ones, so none can be missing here.
 
 use super::HostConfig;
-use catalogue::proxy::hide_credentials;
+use pool_http::proxy::hide_credentials;
 use pool_state::{features, limits};
 use std::fmt::Write as _;
 

@@ -123,7 +123,7 @@ mod tests {
     fn the_init_comes_out_of_its_archive_and_counts() {
         let folder = tempfile::tempdir().unwrap();
         std::fs::write(folder.path().join("initrd"), initrd("odd")).unwrap();
-        let mut unpack = Command::new("bsdtar");
+        let mut unpack = skip::command("bsdtar");
         assert!(
             unpack.args(["-xf", "initrd", "init", "tag"]).current_dir(&folder).status().unwrap().success()
         );

@@ -1,7 +1,8 @@
 //! Self-tests of a host. They change nothing and finish within seconds, even if a disk hangs.
 
-use super::{Grade, Topic, speed, system};
+use super::{Grade, Topic, system};
 use crate::{network, replica::memory_behind, supervisor::ability};
+use kvm_host::speed;
 use nix::sys::socket::{AddressFamily, SockFlag, SockType, getsockopt, setsockopt, socket, sockopt};
 use pool_state::state::Store;
 use poold_core::{context::NodeContext, faults};

@@ -8,7 +8,6 @@ mod finding;
 pub mod guest;
 pub mod inspect;
 mod name;
-mod speed;
 pub mod system;
 
 pub use finding::{Grade, Topic};

@@ -11,9 +11,8 @@ use std::{
 
 /// Runs a test on a thread in a new network namespace. The test is skipped without root.
 pub fn in_namespace(test: impl FnOnce() + Send) {
-    if !nix::unistd::Uid::effective().is_root() {
-        return;
-    }
+    skip::require(skip::Need::Root);
+    skip::require_tools("ip nft iptables-nft");
     std::thread::scope(|scope| {
         scope.spawn(|| {
             unshare(CloneFlags::CLONE_NEWNET).unwrap();

@@ -207,7 +207,7 @@ pub const RULES: [Rule; 26] = [
         AlertKind::HostMaintenance,
         "host-maintenance",
         (Warning, 3600),
-        "a drained host is switched off; below feature level 6, `host-lost` is raised after the same time",
+        "a drained host is switched off",
         "when the maintenance is over, start the host and return it to service with `poolctl host restore`",
     ),
     rule(

@@ -12,7 +12,7 @@ use pool_state::{
     Command, Rejection,
     command::{ClusterCommand, Govern},
 };
-use storage::simulation::random::Random;
+use sim_core::random::Random;
 use types::CpuProfile;
 
 /// Number of object names that the clients compete for.

@@ -16,8 +16,8 @@ use pool_state::{
     spec::VmSpec,
     state::{CertificateFingerprint, ContentHash, Desired, Volume},
 };
+use sim_core::random::Random;
 use std::time::Duration;
-use storage::simulation::random::Random;
 use types::{ByteCount, HostId, Incarnation, StoreId, VmId, VolumeId};
 
 const HOSTS: usize = 64;

@@ -17,8 +17,8 @@ use pool_state::{
     spec::VmSpec,
     state::{CertificateFingerprint, ContentHash, HaPolicy},
 };
+use sim_core::{agenda::Agenda, random::Random};
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
-use storage::simulation::{agenda::Agenda, random::Random};
 use types::{ByteCount, Epoch, HostId, Incarnation, ProcessKey, Subject, VmId};
 
 /// The size of a simulated pool.

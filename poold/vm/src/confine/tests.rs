@@ -182,11 +182,8 @@ fn files_outside_of_its_directory_are_out_of_reach() {
 
 #[test]
 fn what_the_daemon_put_into_its_directory_stays_as_it_is() {
-    if !nix::unistd::Uid::effective().is_root() {
-        // Skip the test unless run as root. Only then does the sandbox switch to its own user; otherwise the sandboxed
-        // child owns the daemon's files.
-        return;
-    }
+    // Only root can give the sandbox its own user; otherwise the sandboxed child owns the daemon's files.
+    skip::require(skip::Need::Root);
     for attempt in ["daemon's file", "image", "replica folder"] {
         let (code, said) = run(Depth::Jail, attempt);
         assert!(code == Some(0) && said.contains(REFUSED), "{attempt}: {code:?} {said}");

@@ -271,6 +271,7 @@ impl Host {
 
     /// Creates the directory of a VM process, and returns it with the command that starts the process.
     pub fn command(&self, name: &str) -> (Command, PathBuf) {
+        skip::require(skip::Need::Kvm);
         let directory = self.root.path().join(name);
         std::fs::create_dir(&directory).unwrap();
         std::fs::copy(probe(), directory.join("kernel")).unwrap();

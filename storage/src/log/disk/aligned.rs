@@ -176,7 +176,7 @@ mod tests {
     #[test]
     fn large_buffers_lie_in_huge_pages() {
         if !std::path::Path::new("/sys/kernel/mm/transparent_hugepage").exists() {
-            return eprintln!("this kernel has no huge pages for everybody");
+            skip::skip(skip::Need::Machine("transparent huge pages"));
         }
         let (first, second) = allocate_two();
         for buffer in [&first, &second] {

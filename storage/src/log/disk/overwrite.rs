@@ -100,9 +100,8 @@ mod tests {
 
     /// Runs a test on a small btrfs file system that is mounted only for the test's thread. Requires root.
     fn on_btrfs(test: impl FnOnce(&Path) + Send) {
-        if !nix::unistd::Uid::effective().is_root() {
-            return;
-        }
+        skip::require(skip::Need::Root);
+        skip::require_tools("mkfs.btrfs");
         let dir = tempfile::tempdir().unwrap();
         let script = "mount --make-rprivate /; truncate -s 256M image; mkfs.btrfs -q image; mkdir mnt; mount -o loop image mnt";
         std::thread::scope(|scope| {

@@ -372,7 +372,7 @@ mod tests {
     #[test]
     fn reads_wait_for_a_kernel_that_is_short_of_something() {
         // Skip the test without io_uring: the fallback thread pool can't get the errors that are injected here.
-        let Ok(ring) = IoUring::new(ENTRIES) else { return };
+        let Ok(ring) = IoUring::new(ENTRIES) else { skip::skip(skip::Need::Machine("io_uring")) };
         let mut errors = [libc::EAGAIN, libc::EBUSY, libc::ENOMEM, libc::EINTR].into_iter().cycle();
         let mut calls = 0;
         let refusing = move |ring: &mut IoUring, enough: usize| {

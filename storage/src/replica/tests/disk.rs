@@ -53,6 +53,13 @@ pub(super) fn mounted(image: &Path, bytes: u64, dir: &Path) -> Option<()> {
     run("mount", &["-o".as_ref(), "loop".as_ref(), image.as_ref(), dir.as_ref()])
 }
 
+/// Skips a test for which [`mounted`] has returned `None`.
+pub(super) fn skip_without_mounts() -> ! {
+    skip::require(skip::Need::Root);
+    skip::require_tools("mkfs.ext4");
+    skip::skip(skip::Need::Machine("loop devices"))
+}
+
 /// Locks a file in the page cache, regardless of memory pressure.
 struct InCache {
     start: NonNull<c_void>,
@@ -124,9 +131,7 @@ fn a_scrub_finds_what_has_changed_on_a_device_below_a_warm_page_cache() {
     };
     // Use a separate thread, whose mounts disappear when it exits.
     let damaged = std::thread::spawn(at_device).join().unwrap();
-    if let Some(damaged) = damaged {
-        assert_eq!(damaged, [BlockIndex(3)]);
-    }
+    assert_eq!(damaged.unwrap_or_else(|| skip_without_mounts()), [BlockIndex(3)]);
 }
 
 /// Fills the first segment until only a small batch still fits.

@@ -1,6 +1,6 @@
 //! Tests of deleting volumes on a real file system that has no space for another segment.
 
-use super::disk::mounted;
+use super::disk::{mounted, skip_without_mounts};
 use crate::hashed::HashedBlocks;
 use crate::log::disk::write_beside_store;
 use crate::log::{Disk, FileDisk};
@@ -103,7 +103,7 @@ fn deleting_frees_space(prepare: impl FnOnce(&Path) + Send) {
         Some(())
     };
     // Run the test on a separate thread, so that its mounts disappear when that thread exits.
-    std::thread::scope(|scope| scope.spawn(test).join().unwrap());
+    std::thread::scope(|scope| scope.spawn(test).join().unwrap()).unwrap_or_else(|| skip_without_mounts());
 }
 
 #[test]

@@ -7,9 +7,9 @@ use crate::owner::{ActivationStart, ReplicaEndpoint, ReplicaRoute, VolumeConfig}
 use crate::replica::{Checkpoints, Engine, Promises, Watermark};
 use crate::simulation::disk::SimDisk;
 use crate::simulation::pool::{Pool, secret};
-use crate::simulation::random::Random;
 use crate::simulation::responses::ResponseKind;
 use crate::types::{IsrMember, Tail, VolumeOp};
+use sim_core::random::Random;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::path::PathBuf;
 use std::sync::Arc;

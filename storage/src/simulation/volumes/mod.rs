@@ -18,8 +18,8 @@ mod replica_servers;
 mod steps;
 
 use super::histories::{catch_panics, env_number, shorten};
-use super::random::Random;
 use lab::Lab;
+use sim_core::random::Random;
 use std::time::Duration;
 use steps::{Step, any_step};
 

@@ -5,8 +5,8 @@ use super::{BLOCKS, Blocks, HOSTS};
 use crate::owner::core::{Command, Input, Reply};
 use crate::simulation::contents::write_command;
 use crate::simulation::disk::SimDisk;
-use crate::simulation::random::Random;
 use crate::types::{IsrMember, Tail, VolumeOp};
+use sim_core::random::Random;
 use std::time::Duration;
 use types::{SnapshotId, StoreId, VolumeId};
 

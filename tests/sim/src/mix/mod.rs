@@ -12,8 +12,8 @@ use crate::steps::Step;
 use crate::vm::Victim;
 use crate::world::HOSTS;
 use pool_state::state::StopMode;
+use sim_core::random::Random;
 use std::collections::VecDeque;
-use storage::simulation::random::Random;
 use workflows::{
     DISK_WORKFLOWS, DRIVE_WORKFLOWS, MAINTENANCE_WORKFLOWS, RECOVERY_WORKFLOWS, WEAR_WORKFLOWS, WORKFLOWS,
     Workflow, template,

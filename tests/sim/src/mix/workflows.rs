@@ -4,7 +4,7 @@ use super::{any, backup_soon, bad_block, create, fill, recover};
 use crate::parts::{BLOCKS, Source};
 use crate::steps::Step;
 use crate::world::HOSTS;
-use storage::simulation::random::Random;
+use sim_core::random::Random;
 
 /// Maximum number of steps for which a host is down during an upgrade.
 const UPGRADE_STEPS: u64 = 20;

@@ -19,7 +19,7 @@ fn one_host() -> Result<Pool> {
 #[test]
 fn a_new_pool_restores_from_s3_and_writes_only_after_a_take_over() -> Result<()> {
     let _turn = in_turn();
-    let Some(server) = S3Server::garage() else { return Ok(()) };
+    let server = S3Server::garage();
     let (old, new) = (one_host()?, one_host()?);
     let (id, secret, region) = (server.access_key_id(), server.secret_access_key(), server.region());
     fs::write(

@@ -2,7 +2,6 @@
 
 use super::{SMALL, ends, names};
 use anyhow::Result;
-use nix::unistd::Uid;
 use serde_json::json;
 use std::{fs, os::unix::fs::PermissionsExt as _};
 use tests::{Pool, fabric::Network, in_turn, output, pool::Timing, wait::PATIENCE};
@@ -12,9 +11,7 @@ const KEY: &str = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIJ3+9WzGEkCBBBmk2FhKBbRTV
 #[test]
 fn a_vm_gets_new_disks_and_a_saved_key_and_is_reached_by_name() -> Result<()> {
     let _turn = in_turn();
-    if !Uid::effective().is_root() {
-        return Ok(());
-    }
+    skip::require(skip::Need::Root);
     let pool = Pool::builder().hosts(1).network(Network::Namespaces).timing(Timing::Fast).start()?;
     pool.connect_guests()?;
     pool.import_probe()?;

@@ -45,7 +45,7 @@ fn sessions(pool: &Pool) -> Result<()> {
     fs::write(&file, format!("\u{feff}{password}\r\n"))?;
     pool.run(&format!("user create ann --role viewer --password-file {}", file.display()))?;
     let id = tokio::runtime::Runtime::new()?.block_on(async {
-        let channel = tests::api::connect(&pool.admin_config().to_string_lossy()).await?.remove(0);
+        let channel = test_clients::api::connect(&pool.admin_config().to_string_lossy()).await?.remove(0);
         let request = LoginRequest { user: "ann".into(), password, code: String::new() };
         anyhow::Ok(SessionServiceClient::new(channel).login(request).await?.into_inner().id)
     })?;

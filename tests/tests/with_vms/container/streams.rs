@@ -8,8 +8,9 @@ use std::io::{BufRead as _, BufReader, Write as _};
 use std::os::unix::{fs::symlink, process::CommandExt as _};
 use std::process::{Command, Stdio};
 use std::{thread, time::Duration};
+use test_clients::api;
 use tests::wait::wait_for;
-use tests::{Accelerator, Output, Pool, Running, api, containers::Image, in_turn};
+use tests::{Accelerator, Output, Pool, Running, containers::Image, in_turn};
 use tonic::Code;
 
 /// Timeout that covers an emulated guest on two busy cores.

@@ -75,7 +75,7 @@ fn exports_stand_still(still: Stall, time: Duration) -> Result<()> {
     wait_for(PATIENCE, "it is closed", || Ok(pool.json(&["volume", "show", "data"])?["owner"] == ""))?;
     pool.serve_nbd("data", leader.name())?;
     let config = config_for(&pool, entry)?;
-    let mut machine = pool.vm_process("web")?.machine()?;
+    let mut machine = test_clients::machine::connect(&pool.vm_process("web")?)?;
     assert_eq!(pool.leader()?.name(), leader.name(), "the pool was not at rest");
     let before = term(&pool)?;
 
@@ -125,7 +125,7 @@ fn disks_that_take_a_second_for_a_sync_cost_no_lease_and_no_election() -> Result
     let leader = pool.leader()?;
     let entry = pool.host_besides(&[leader.name()])?;
     pool.start_probe("web", "64MiB", PROBE_LIGHT, Some(entry.name()))?;
-    let mut machine = pool.vm_process("web")?.machine()?;
+    let mut machine = test_clients::machine::connect(&pool.vm_process("web")?)?;
     let before = term(&pool)?;
     pool.hosts().iter().try_for_each(|host| host.inject("disk sync-delay 1000"))?;
     // Keep changing the pool state for longer than a lease period, and check that the VM keeps running meanwhile.

@@ -2,11 +2,10 @@
 
 use anyhow::{Context, Result, ensure};
 use std::fs;
-use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 use tests::binaries::{forget_this_package, target_root, workspace_dir};
-use tests::leftovers::RUNS_DIR;
+use tests::leftovers::runs_dir;
 use tests::vms::PROBE_LIGHT;
 use tests::wait::wait_for;
 use tests::{Binaries, Pool, VmSpec, in_turn, pool::Timing};
@@ -18,8 +17,8 @@ const SOON: Duration = Duration::from_secs(120);
 fn vms_go_where_the_program_is_that_runs_them() -> Result<()> {
     let _turn = in_turn();
     // Use a data root whose path is too long for any Unix socket below it.
-    let root = Path::new(RUNS_DIR)
-        .join("a-folder-as-long-as-those-of-people-who-sort-their-machines-by-site-and-by-rack");
+    let root =
+        runs_dir().join("a-folder-as-long-as-those-of-people-who-sort-their-machines-by-site-and-by-rack");
     let pool = Pool::builder().timing(Timing::Fast).data_root(&root).start()?;
     let web = VmSpec { name: "web", memory: "64MiB", disks: &[], cmdline: PROBE_LIGHT, ha: "restart" };
     pool.import_probe()?;

@@ -5,7 +5,7 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::time::Duration;
-use tests::leftovers::RUNS_DIR;
+use tests::leftovers::runs_dir;
 use tests::process::Signal;
 use tests::wait::wait_for;
 use tests::{Host, Pool, VmSpec, in_turn, pool::Timing, vms::PROBE_LIGHT};
@@ -137,8 +137,8 @@ fn what_ran_runs_again_with_its_machine_after_a_shutdown_and_after_a_power_cut()
 #[ignore = "boots a VM to show what a unit test of `poold` shows without one: `cargo xtask test --long`"]
 fn guests_are_reached_without_the_daemon_below_a_path_that_is_too_long_for_sockets() -> Result<()> {
     let _turn = in_turn();
-    let root = Path::new(RUNS_DIR)
-        .join("a-folder-as-long-as-those-of-people-who-sort-their-machines-by-site-and-by-rack");
+    let root =
+        runs_dir().join("a-folder-as-long-as-those-of-people-who-sort-their-machines-by-site-and-by-rack");
     let pool = Pool::builder().hosts(1).timing(Timing::Fast).data_root(&root).start()?;
     pool.import_probe()?;
     vm(&pool, "web", "h1", "restart")?;

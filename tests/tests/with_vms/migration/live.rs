@@ -5,10 +5,11 @@ use serde_json::Value;
 use std::fs::File;
 use std::io::{self, Read as _};
 use std::time::Duration;
+use test_clients::machine::Machine;
 use tests::process::{ProcessId, Signal};
 use tests::vms::{PROBE_IMAGE, PROBE_LIGHT};
 use tests::wait::{PATIENCE, wait_for, wait_until};
-use tests::{Host, Network, Pool, Traffic, alone, in_turn, machine::Machine, pool::Timing};
+use tests::{Host, Network, Pool, Traffic, alone, in_turn, pool::Timing};
 
 /// Returns the total number of VM processes in the pool.
 fn vm_processes(pool: &Pool) -> usize {
@@ -191,7 +192,7 @@ fn a_target_that_dies_during_a_move_leaves_the_vm_at_its_source() -> Result<()> 
 /// stopped daemon.
 fn migrate_to_hung_target(pool: &Pool, target: &Host) -> Result<ProcessId> {
     let daemon = target.daemon().context("the target's daemon runs")?;
-    let mut source = pool.vm_process("web")?.machine()?;
+    let mut source = test_clients::machine::connect(&pool.vm_process("web")?)?;
     pool.json(&["vm", "migrate", "web", "--to", target.name(), "--bandwidth", "12MiB", "--async"])?;
     // Ask the source process directly: pre-copy lasts only a second, and on a busy machine the pool may not answer in
     // that time.

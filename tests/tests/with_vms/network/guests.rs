@@ -2,7 +2,6 @@
 //! no network devices behind.
 
 use anyhow::{Context, Result};
-use nix::unistd::Uid;
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::net::{SocketAddr, UdpSocket};
@@ -16,15 +15,12 @@ use tests::{Pool, in_turn, pool::Timing};
 /// Ethernet type of reverse ARP, which announces a NIC's MAC address after a live migration.
 const RARP: u16 = 0x8035;
 
-/// Starts a pool in network namespaces, or returns `None` without root.
-fn pool(hosts: usize) -> Result<Option<Pool>> {
-    if !Uid::effective().is_root() {
-        return Ok(None);
-    }
+/// Starts a pool in network namespaces.
+fn pool(hosts: usize) -> Result<Pool> {
     let pool = Pool::builder().hosts(hosts).network(Network::Namespaces).timing(Timing::Fast).start()?;
     pool.connect_guests()?;
     pool.import_probe()?;
-    Ok(Some(pool))
+    Ok(pool)
 }
 
 fn start(pool: &Pool, name: &str, net: &str, peer: &str, host: &str) -> Result<Value> {
@@ -43,7 +39,7 @@ fn wait_echoes(pool: &Pool, name: &str, more: u64) -> Result<()> {
 #[test]
 fn guests_on_two_hosts_talk_and_go_on_while_either_moves() -> Result<()> {
     let _turn = in_turn();
-    let Some(pool) = pool(2)? else { return Ok(()) };
+    let pool = pool(2)?;
     pool.json(&["net", "create", "lan", "--bridge", "guest0", "--subnet", "10.7.0.0/24"])?;
     let one = start(&pool, "one", "lan", "10.7.0.3", "h1")?;
     start(&pool, "two", "lan", "10.7.0.2", "h2")?;
@@ -102,7 +98,7 @@ fn guests_on_two_hosts_talk_and_go_on_while_either_moves() -> Result<()> {
 #[test]
 fn a_vm_without_a_lease_is_unplugged_and_a_network_behind_nat_comes_and_goes() -> Result<()> {
     let _turn = in_turn();
-    let Some(pool) = pool(1)? else { return Ok(()) };
+    let pool = pool(1)?;
     let (host, lan) = pool.namespaces(0)?;
     // A guest network must not overlap the hosts' subnet, or traffic for other hosts would be routed to the guests.
     let refused = pool.poolctl(&["net", "create", "lab", "--nat", "10.99.0.0/16"])?;
@@ -175,7 +171,7 @@ fn a_vm_without_a_lease_is_unplugged_and_a_network_behind_nat_comes_and_goes() -
 #[test]
 fn on_a_lan_with_its_own_dhcp_server_a_guest_is_found_by_its_packets() -> Result<()> {
     let _turn = in_turn();
-    let Some(pool) = pool(2)? else { return Ok(()) };
+    let pool = pool(2)?;
     let (_, lan) = pool.namespaces(0)?;
     pool.json(&["net", "create", "lan", "--bridge", "guest0"])?;
     dhcp_server(&lan, [10, 7, 0, 255].into(), [10, 7, 0, 77].into())?;
@@ -227,9 +223,6 @@ fn arrives(from: &str, at: &str, address: &'static str) -> Result<bool> {
 fn a_host_with_nat_stays_closed_and_reports_a_firewall_that_drops() -> Result<()> {
     const FORWARDING: &str = "/proc/sys/net/ipv4/ip_forward";
     let _turn = in_turn();
-    if !Uid::effective().is_root() {
-        return Ok(());
-    }
     let pool = Pool::builder().hosts(1).network(Network::Namespaces).timing(Timing::Fast).start()?;
     let (host, lan) = pool.namespaces(0)?;
     // Prefix the new network namespaces with the host's, so that the test run's cleanup deletes them too.

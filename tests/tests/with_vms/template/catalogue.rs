@@ -2,7 +2,6 @@
 //! the pool.
 
 use anyhow::{Context, Result};
-use nix::unistd::Uid;
 use serde_json::Value;
 use std::fmt::Write as _;
 use std::io::{BufRead as _, BufReader};
@@ -42,10 +41,7 @@ struct Lab {
 }
 
 impl Lab {
-    fn new() -> Result<Option<Self>> {
-        if !Uid::effective().is_root() {
-            return Ok(None);
-        }
+    fn new() -> Result<Self> {
         let pool = Pool::builder().hosts(1).network(Network::Namespaces).timing(Timing::Fast).start()?;
         pool.import_probe()?;
         let (_, outside) = pool.namespaces(0)?;
@@ -58,7 +54,7 @@ impl Lab {
             text.push_str("cpu_level = \"x86-64-v2\"\n");
         }
         std::fs::write(&catalogue, text)?;
-        Ok(Some(Self { pool, web, catalogue }))
+        Ok(Self { pool, web, catalogue })
     }
 
     fn import(&self, name: &str) -> Result<tests::Output> {
@@ -71,7 +67,7 @@ impl Lab {
 #[test]
 fn a_host_fetches_a_system_and_nothing_is_left_of_what_goes_wrong() -> Result<()> {
     let _turn = in_turn();
-    let Some(lab) = Lab::new()? else { return Ok(()) };
+    let lab = Lab::new()?;
     let (pool, web) = (&lab.pool, &lab.web);
     // The image does not match its published checksum.
     web.answer("/small/SUMS", &[sums("disk.raw", &image(1))?]);
@@ -164,7 +160,7 @@ fn event_of(pool: &Pool, object: &str, words: &str) -> Result<String> {
 #[test]
 fn another_computer_fetches_for_a_pool_without_internet() -> Result<()> {
     let _turn = in_turn();
-    let Some(lab) = Lab::new()? else { return Ok(()) };
+    let lab = Lab::new()?;
     let (pool, web) = (&lab.pool, &lab.web);
     let folder = pool.dir().join("images");
     let (folder, catalogue) = (folder.to_str().context("text")?, lab.catalogue.to_str().context("text")?);
@@ -187,7 +183,7 @@ fn another_computer_fetches_for_a_pool_without_internet() -> Result<()> {
 #[test]
 fn downloads_use_the_proxy_which_is_asked_for_no_host_and_whose_password_stays_secret() -> Result<()> {
     let _turn = in_turn();
-    let Some(lab) = Lab::new()? else { return Ok(()) };
+    let lab = Lab::new()?;
     let (pool, web, host) = (&lab.pool, &lab.web, lab.pool.host(0));
     let (_, outside) = pool.namespaces(0)?;
     let beside = web.address.ip();

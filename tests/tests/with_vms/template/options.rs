@@ -7,8 +7,9 @@ use proto::v1::{
 };
 use serde_json::json;
 use std::fs;
+use test_clients::api;
 use tests::wait::{PATIENCE, wait_for};
-use tests::{Pool, api, in_turn};
+use tests::{Pool, in_turn};
 use tokio::runtime::Runtime;
 
 const MIB: u64 = 1 << 20;

@@ -2,6 +2,7 @@
 
 use anyhow::{Context, Result};
 use std::time::{Duration, Instant};
+use test_clients::machine;
 use tests::vms::{PROBE_BUSY, PROBE_LIGHT};
 use tests::wait::{PATIENCE, wait_for};
 use tests::{Pool, alone, in_turn, pool::Timing};
@@ -17,12 +18,12 @@ fn a_vm_goes_on_while_its_daemon_is_dead_and_the_next_daemon_finds_it() -> Resul
     let process = pool.vm_process("web")?;
     let host = pool.host_named("h2")?;
     host.kill9_daemon()?;
-    let at_death = process.probe()?;
+    let at_death = machine::probe(&process)?;
     wait_for(PATIENCE, "the guest beats and writes without a daemon", || {
-        let now = process.probe()?;
+        let now = machine::probe(&process)?;
         Ok(now.beat > at_death.beat + 2 && now.acked > at_death.acked + 2 && now.errors.is_empty())
     })?;
-    let before_return = process.probe()?;
+    let before_return = machine::probe(&process)?;
     host.start_daemon()?;
     pool.wait_host_state("h2", "up", PATIENCE)?;
     let after = pool.wait_probe("web", PATIENCE, "goes on under the new daemon", |now| {
@@ -49,7 +50,7 @@ fn a_vm_of_a_killed_host_runs_elsewhere_within_20_s_with_all_its_data() -> Resul
     pool.start_probe("web", "64MiB", PROBE_LIGHT, Some(victim.name()))?;
     pool.wait_probe("web", PATIENCE, "writes", |now| now.acked >= 20)?;
     let process = pool.vm_process("web")?;
-    let last = process.probe()?;
+    let last = machine::probe(&process)?;
     let killed = Instant::now();
     victim.kill9_host()?;
     let booted = pool.wait_probe("web", PATIENCE, "boots elsewhere", |now| {
@@ -75,7 +76,7 @@ fn a_paused_old_owner_neither_runs_nor_writes_when_it_comes_back() -> Result<()>
     pool.start_probe("web", "64MiB", PROBE_BUSY, Some(victim.name()))?;
     pool.wait_probe("web", PATIENCE, "writes", |now| now.acked >= 20)?;
     let old = pool.vm_process("web")?;
-    let acked_before = old.probe()?.acked;
+    let acked_before = machine::probe(&old)?.acked;
     victim.stop_all()?;
     wait_for(PATIENCE, "the VM is placed elsewhere", || Ok(pool.vm_host("web")? != victim.name()))?;
     let new = pool.wait_probe("web", PATIENCE, "boots elsewhere", |now| now.beat > 2)?;
@@ -116,7 +117,7 @@ fn a_killed_vm_process_is_started_again_at_a_higher_epoch() -> Result<()> {
     pool.start_probe("web", "64MiB", PROBE_LIGHT, Some("h3"))?;
     pool.wait_probe("web", PATIENCE, "writes", |now| now.acked >= 10)?;
     let first = pool.vm_process("web")?;
-    let last = first.probe()?;
+    let last = machine::probe(&first)?;
     first.process.kill9()?;
     let booted = pool
         .wait_probe("web", PATIENCE, "boots again", |now| now.beat > 0 && now.disk_counter >= last.acked)?;

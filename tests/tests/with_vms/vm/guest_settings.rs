@@ -2,7 +2,6 @@
 //! how cloud-init applies a seed.
 
 use anyhow::{Context, Result, ensure};
-use nix::unistd::Uid;
 use serde_json::json;
 use std::{fs, net::SocketAddr};
 use tests::links::EchoStream;
@@ -31,9 +30,7 @@ fn says(pool: &Pool, arguments: &[&str], code: i32, wanted: &str) -> Result<()> 
 #[test]
 fn nics_and_keys_follow_changes_clones_and_exports() -> Result<()> {
     let _turn = in_turn();
-    if !Uid::effective().is_root() {
-        return Ok(());
-    }
+    skip::require(skip::Need::Root);
     let pool = Pool::builder().hosts(1).network(Network::Namespaces).timing(Timing::Fast).start()?;
     pool.connect_guests()?;
     pool.import_probe()?;

@@ -45,12 +45,7 @@ fn memory_in_huge_pages_is_had_where_hosts_keep_some_and_moves() -> Result<()> {
     // during a migration.
     pages.set(2 * VM_PAGES)?;
     if !pages.has(2 * VM_PAGES) {
-        eprintln!(
-            "this machine gives {} huge pages and not {}: only their refusal is tested",
-            pages.count,
-            2 * VM_PAGES
-        );
-        return Ok(());
+        skip::skip(skip::Need::Machine("free huge pages"));
     }
     wait_huge_memory(&pool, pages.count * (2 << 20))?;
     pool.start_vm("web", Some("h1"))?;

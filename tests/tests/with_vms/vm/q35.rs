@@ -2,6 +2,7 @@
 
 use anyhow::{Context, Result};
 use serde_json::{Value, json};
+use test_clients::machine;
 use tests::vms::{BOOT_DEADLINE, PROBE_IMAGE, PROBE_LIGHT};
 use tests::wait::{PATIENCE, wait_for};
 use tests::{Accelerator, Pool, guest::probe::Summary, in_turn, pool::Timing};
@@ -36,18 +37,18 @@ fn start_probe(pool: &Pool, flags: &str) -> Result<()> {
 /// Waits until a VM's current process has shown new heartbeats and writes.
 fn writes(pool: &Pool, vm: &str) -> Result<Summary> {
     let process = pool.vm_process(vm)?;
-    let before = process.probe().unwrap_or_default();
+    let before = machine::probe(&process).unwrap_or_default();
     wait_for(BOOT_DEADLINE, "the guest beats and writes", || {
-        process.probe().map(|now| now.beat > before.beat && now.acked > before.acked)
+        machine::probe(&process).map(|now| now.beat > before.beat && now.acked > before.acked)
     })?;
-    let now = process.probe()?;
+    let now = machine::probe(&process)?;
     assert!(now.errors.is_empty(), "{now:?}");
     Ok(now)
 }
 
 /// Returns the first and the last value of the guest's TPM counter on the console of a VM's current process.
 fn tpm_counters(pool: &Pool, vm: &str) -> Result<(u64, u64)> {
-    let console = tests::machine::Machine::connect(&pool.vm_process(vm)?.dir)?.console(0)?.data;
+    let console = machine::Machine::connect(&pool.vm_process(vm)?.dir)?.console(0)?.data;
     let console = String::from_utf8_lossy(&console);
     let counter = |line: &str| line.strip_prefix("PROBE tpm counter=")?.split_once(' ')?.0.parse().ok();
     console.lines().find_map(counter).zip(console.lines().rev().find_map(counter)).context("no TPM counter")

@@ -4,8 +4,9 @@ use anyhow::{Context as _, Result};
 use proto::v1::{ScreenInputRequest, ScreenRequest, console_service_client::ConsoleServiceClient};
 use std::io::Read as _;
 use std::time::Duration;
+use test_clients::api;
 use tests::wait::wait_for;
-use tests::{Accelerator, Pool, api, guest::grub, in_turn};
+use tests::{Accelerator, Pool, guest::grub, in_turn};
 use tonic::Code;
 
 /// Timeout that covers an emulated boot on two busy cores.

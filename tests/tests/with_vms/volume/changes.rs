@@ -1,9 +1,9 @@
 //! Tests of changing volumes, networks and groups while they are in use.
 
 use anyhow::{Context, Result, ensure};
-use nix::unistd::Uid;
 use serde_json::Value;
 use std::time::{Duration, Instant};
+use test_clients::machine;
 use tests::fabric::Network;
 use tests::links::links;
 use tests::vms::{BOOT_DEADLINE, PROBE_LIGHT};
@@ -16,9 +16,9 @@ const PAUSE_MAX: Duration = Duration::from_secs(5);
 /// Waits until a volume has exactly `replicas` replicas, all in sync. Returns the longest gap between two acknowledged
 /// guest writes.
 fn settle(pool: &Pool, volume: &str, replicas: usize, process: &VmProcess) -> Result<Duration> {
-    let (mut last, mut since, mut longest) = (process.probe()?.acked, Instant::now(), Duration::ZERO);
+    let (mut last, mut since, mut longest) = (machine::probe(process)?.acked, Instant::now(), Duration::ZERO);
     wait_for(PATIENCE, &format!("{volume} has {replicas} replicas in sync"), || {
-        let acked = process.probe()?.acked;
+        let acked = machine::probe(process)?.acked;
         longest = longest.max(since.elapsed());
         if acked > last {
             (last, since) = (acked, Instant::now());
@@ -60,7 +60,7 @@ fn a_volume_gets_more_and_fewer_replicas_while_a_guest_writes() -> Result<()> {
     pool.poolctl(&["volume", "show", "web-disk"])?.expect_code(3)?;
 
     // Kill the VM's host, and check that the other replica holds every write that was acknowledged to the guest.
-    let last = process.probe()?;
+    let last = machine::probe(&process)?;
     ensure!(last.boots == 1 && last.errors.is_empty(), "{last:?}");
     pool.host_named(&home)?.kill9_host()?;
     let booted = pool.wait_probe("web", PATIENCE, "boots elsewhere", |now| now.boots >= 1 && now.beat > 0)?;
@@ -77,9 +77,7 @@ fn link(namespace: &str, name: &str) -> Result<Option<Value>> {
 #[test]
 fn a_network_is_changed_without_cutting_off_a_guest() -> Result<()> {
     let _turn = in_turn();
-    if !Uid::effective().is_root() {
-        return Ok(());
-    }
+    skip::require(skip::Need::Root);
     let pool = Pool::builder().hosts(1).network(Network::Namespaces).timing(Timing::Fast).start()?;
     pool.connect_guests()?;
     pool.import_probe()?;

@@ -34,6 +34,7 @@ impl Rebooted {
     /// Starts the daemon of a stopped host with a different boot ID.
     fn start(pool: &Pool, host: &Host) -> Result<Self> {
         const SCRIPT: &str = r#"mount --bind "$1" /proc/sys/kernel/random/boot_id && shift && exec "$@""#;
+        skip::require(skip::Need::Root);
         let boot_id = pool.dir().join(format!("boot-of-{}", host.name()));
         fs::write(&boot_id, format!("another-boot-of-{}\n", host.name()))?;
         let log = File::options().create(true).append(true).open(host.log_path())?;

@@ -1,7 +1,7 @@
 //! Runs the examples of the API manual page verbatim, with Python and Go clients.
 
 use anyhow::{Context, Result, ensure};
-use std::{fs, path::Path, process::Command, time::Duration};
+use std::{fs, process::Command, time::Duration};
 use tests::{Pool, binaries::workspace_dir, examples, in_turn, pool::Timing, wait::wait_for};
 
 const PAGE: &str = "docs/api.md";
@@ -30,23 +30,6 @@ fn block(language: &str) -> Result<String> {
 /// A working directory in which the manual's commands run unmodified.
 struct ExampleDir {
     folder: tempfile::TempDir,
-}
-
-/// Installs grpcurl from conda-forge if it is missing, since Debian has no package. Returns whether grpcurl is
-/// available; its examples are skipped otherwise.
-fn get_grpcurl(folder: &Path) -> Result<bool> {
-    let is_there = |program: &str| Command::new(program).arg("--version").output().is_ok();
-    if is_there("grpcurl") || !is_there("micromamba") {
-        return Ok(is_there("grpcurl"));
-    }
-    let conda = folder.join("conda");
-    let mut micromamba = Command::new("micromamba");
-    run(micromamba
-        .args(["create", "--yes", "--channel", "conda-forge", "--prefix"])
-        .arg(&conda)
-        .arg("grpcurl"))?;
-    std::os::unix::fs::symlink(conda.join("bin/grpcurl"), folder.join("venv/bin/grpcurl"))?;
-    Ok(true)
 }
 
 impl ExampleDir {
@@ -86,7 +69,7 @@ fn the_examples_work_also_while_the_ca_is_replaced() -> Result<()> {
     let pool = Pool::builder().hosts(1).timing(Timing::Fast).start()?;
     let address = pool.host(0).address().to_string();
     let desk = ExampleDir::new(&pool)?;
-    let has_grpcurl = get_grpcurl(desk.folder.path())?;
+    std::os::unix::fs::symlink(skip::program("grpcurl"), desk.folder.path().join("venv/bin/grpcurl"))?;
     desk.run_examples("pip", &address, "")?;
     desk.run_examples("python3", &address, "")?;
     // Run the example clients before and during a CA rotation. They trust only the old CA and must keep working.
@@ -100,12 +83,10 @@ fn the_examples_work_also_while_the_ca_is_replaced() -> Result<()> {
         let told = desk.run("python3", &["-c".to_owned(), block("python")?])?;
         ensure!(told.contains("data 67108864"), "{told}");
         ensure!(told.contains("VOLUME_NOT_FOUND volume missing"), "{told}");
-        if has_grpcurl {
-            let token = pool.json(&["user", "token", "create", "admin", "--role", "viewer"])?;
-            let token = token["token"].as_str().context("a token")?;
-            let told = desk.run_examples("grpcurl", &address, token)?.concat();
-            ensure!(told.contains("pool.v1.VmService") && told.contains("67108864"), "{told}");
-        }
+        let token = pool.json(&["user", "token", "create", "admin", "--role", "viewer"])?;
+        let token = token["token"].as_str().context("a token")?;
+        let told = desk.run_examples("grpcurl", &address, token)?.concat();
+        ensure!(told.contains("pool.v1.VmService") && told.contains("67108864"), "{told}");
         pool.poolctl(&["volume", "delete", "data"])?.ok()?;
     }
     Ok(())

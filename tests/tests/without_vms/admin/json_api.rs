@@ -36,7 +36,7 @@ struct Answer {
 
 impl Answer {
     fn of(url: &str, arguments: &[&str]) -> Result<Self> {
-        let mut command = Command::new("curl");
+        let mut command = skip::command("curl");
         command.args([
             "-sSNk",
             "-D-",

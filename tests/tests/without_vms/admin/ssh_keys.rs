@@ -5,7 +5,8 @@ use proto::v1::{
     AddSshKeyRequest, DeleteSshKeyRequest, ListSshKeysRequest, RequestMeta,
     ssh_key_service_client::SshKeyServiceClient,
 };
-use tests::{Pool, api, in_turn};
+use test_clients::api;
+use tests::{Pool, in_turn};
 use tonic::transport::Channel;
 
 const KEY: &str = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIKgDhdIvwMSouSOMjBTAGeK2ABQxfYA9c2QfEZ6unlA9 me@here";

@@ -17,7 +17,7 @@ fn save(lab: &Lab, tags: &str) -> Result<()> {
 #[test]
 fn archives_become_templates_and_bad_ones_leave_nothing() -> Result<()> {
     let _turn = in_turn();
-    let Some(lab) = Lab::start(1)? else { return Ok(()) };
+    let lab = Lab::start(1)?;
     save(&lab, "two")?;
     lab.shell("tar -czf oci.tgz -C oci .; head -c 9000 two.saved > cut.saved")?;
     lab.refused("container import oci.tgz", "it has: arm, bad, one, two")?;
@@ -48,7 +48,7 @@ fn pull_missing(lab: &Lab, user: &str, image: &str) -> Result<String> {
 #[test]
 fn a_limited_role_cannot_replace_the_images_of_others() -> Result<()> {
     let _turn = in_turn();
-    let Some(lab) = Lab::start(1)? else { return Ok(()) };
+    let lab = Lab::start(1)?;
     save(&lab, "one two")?;
     for user in ["ann", "bob"] {
         lab.run(&format!("user create {user} --role operator --selector team={user} --out {user}.toml"))?;

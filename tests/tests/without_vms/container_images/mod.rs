@@ -13,14 +13,12 @@ use tests::{Pool, output, pool::Timing, wait::PATIENCE};
 struct Lab(Pool);
 
 impl Lab {
-    /// Returns `None` without root, which the sandbox needs.
-    fn start(hosts: usize) -> Result<Option<Self>> {
-        if !nix::unistd::geteuid().is_root() {
-            return Ok(None);
-        }
+    /// Skips the test without root, which the sandbox needs.
+    fn start(hosts: usize) -> Result<Self> {
+        skip::require(skip::Need::Root);
         let lab = Self(Pool::builder().hosts(hosts).timing(Timing::Default).start()?);
         lab.shell(include_str!("archives.sh"))?;
-        Ok(Some(lab))
+        Ok(lab)
     }
 
     /// Runs a script with its own mounts.

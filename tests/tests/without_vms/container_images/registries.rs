@@ -19,7 +19,7 @@ fn push(lab: &Lab, registry: &Registry, tag: &str, options: &[&str]) -> Result<S
 #[test]
 fn a_pulled_image_has_the_files_that_umoci_unpacks() -> Result<()> {
     let _turn = in_turn();
-    let Some(lab) = Lab::start(1)? else { return Ok(()) };
+    let lab = Lab::start(1)?;
     let registry = Registry::start(Ipv4Addr::LOCALHOST.into(), Access::Password)?;
     let (host, ca) = (registry.address, registry.file("cert.pem").display().to_string());
     let pull = format!("container pull {}", push(&lab, &registry, "two", &["--dest-compress-format=zstd"])?);
@@ -64,7 +64,7 @@ fn a_pulled_image_has_the_files_that_umoci_unpacks() -> Result<()> {
 #[test]
 fn concurrent_pulls_make_one_version_and_updates_follow_the_tag() -> Result<()> {
     let _turn = in_turn();
-    let Some(lab) = Lab::start(2)? else { return Ok(()) };
+    let lab = Lab::start(2)?;
     let registry = Registry::start(Ipv4Addr::LOCALHOST.into(), Access::Token)?;
     let (pool, reference) = (&lab.0, &push(&lab, &registry, "one", &["--format=v2s2"])?);
     lab.shell("echo pw > password")?;
@@ -102,7 +102,7 @@ fn concurrent_pulls_make_one_version_and_updates_follow_the_tag() -> Result<()> 
 #[ignore = "waits for the timeout of a silent registry: `cargo xtask test --long`"]
 fn a_stalled_pull_ends_with_its_client_its_daemon_or_a_timeout() -> Result<()> {
     let _turn = in_turn();
-    let Some(lab) = Lab::start(1)? else { return Ok(()) };
+    let lab = Lab::start(1)?;
     let (silent, host) = (TcpListener::bind("127.0.0.1:0")?, lab.0.host(0));
     silent.set_nonblocking(true)?;
     lab.run(&format!("registry add {} --plain-http", silent.local_addr()?))?;

@@ -3,7 +3,8 @@
 use anyhow::Result;
 use proto::v1::{HostRef, host_system_service_client::HostSystemServiceClient};
 use std::{fs, io::Write as _};
-use tests::{Pool, api, in_turn};
+use test_clients::api;
+use tests::{Pool, in_turn};
 
 #[test]
 fn any_host_answers_for_another_or_says_why_not() -> Result<()> {

@@ -6,22 +6,26 @@ use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
-use std::process::Command;
 use std::time::{Duration, Instant};
 use tests::nbd::{copy_out, qemu_io, socket_of, tool};
 use tests::wait::{PATIENCE, wait_for};
 use tests::{Pool, in_turn, pool::Timing};
 
-/// Mounts an NBD export with nbdfuse and checks that writes to the file reach the volume. Does nothing if the kernel
-/// lacks FUSE.
-fn as_a_file(pool: &Pool, uri: &str) -> Result<()> {
+#[test]
+fn nbdfuse_reads_and_writes_a_volume_as_a_file() -> Result<()> {
+    skip::require(skip::Need::Root);
     if !Path::new("/dev/fuse").exists() {
-        return Ok(());
+        skip::skip(skip::Need::Machine("FUSE"));
     }
+    let _turn = in_turn();
+    let pool = Pool::builder().timing(Timing::Fast).start()?;
+    pool.json(&["volume", "create", "data", "--size", "64MiB"])?;
+    let uri = &pool.serve_nbd("data", "h1")?;
+    qemu_io(uri, &["write -f -P 0x5a 512 1024"])?;
     let mount = pool.dir().join("fuse");
     fs::create_dir(&mount)?;
     let path = mount.join("data");
-    let mut nbdfuse = Command::new("nbdfuse").arg(&path).arg(uri).spawn()?;
+    let mut nbdfuse = skip::command("nbdfuse").arg(&path).arg(uri).spawn()?;
     wait_for(PATIENCE, "the file is there", || Ok(fs::metadata(&path).is_ok_and(|it| it.len() == 64 << 20)))?;
     let file = fs::OpenOptions::new().read(true).write(true).open(&path)?;
     let mut block = [0; 512];
@@ -62,7 +66,6 @@ fn real_clients_read_and_write_a_volume_and_nothing_is_left_when_it_is_stopped()
     )?;
     qemu_io(&uri, &["write -f -P 0x5a 512 1024", "discard 4M 1M", "write -z 6M 64k", "flush"])?;
     qemu_io(&uri, &["read -P 0x5a 512 1024", "read -P 0 4M 1M", "read -P 0 6M 64k"])?;
-    as_a_file(&pool, &uri)?;
     // A client that sends garbage loses its own connection; other clients are unaffected.
     let socket = socket_of(&uri)?;
     let mut stranger = std::os::unix::net::UnixStream::connect(socket)?;
@@ -160,7 +163,7 @@ fn nothing_is_answered_without_a_lease() -> Result<()> {
     let socket = uri.strip_prefix("nbd://").and_then(|rest| rest.split_once('/')).context("an address")?.0;
     TcpStream::connect(socket)?;
     let asked = Instant::now();
-    let mut reading = Command::new("qemu-io")
+    let mut reading = skip::command("qemu-io")
         .args(["-f", "raw", "-c", "read -P 0x11 0 1M", &uri])
         .stdout(std::process::Stdio::null())
         .spawn()?;

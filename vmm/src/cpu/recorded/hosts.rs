@@ -1,8 +1,8 @@
 //! CPUID recordings of six server generations, each on Linux 6.1 and 6.18, as a Firecracker guest sees them. They are
 //! published in Firecracker's `tests/data/cpu_template_helper`.
 
-use crate::cpu::register;
 use kvm_bindings::{CpuId, kvm_cpuid_entry2};
+use kvm_host::cpuid::register;
 use types::cpu::Register::{self, Eax, Ebx, Ecx, Edx};
 
 /// The CPUID leaf, subleaf and register that each column of `RECORDED` holds. One more column, the last, holds the

@@ -6,9 +6,9 @@ mod emulated;
 mod hosts;
 
 use super::model::CpuModel;
-use super::{Topology, cpuid_of, host_features, missing_features};
 use checker::Processor;
 use hosts::Host;
+use kvm_host::cpuid::{Topology, cpuid_of, host_features, missing_features};
 use std::collections::BTreeSet;
 use types::cpu::ARCH_CAPABILITIES_KNOWN;
 use types::cpu::Register::{Eax, Ebx, Ecx, Edx};

@@ -7,6 +7,7 @@ use super::Environment;
 use super::comparison::{self, ComparisonRow};
 use super::report::{Report, quantile};
 use super::storage::fio::{self, Pattern, Target};
+use crate::install::install;
 use crate::machine;
 use ::tests::output;
 use anyhow::{Context as _, Result, ensure};
@@ -52,7 +53,7 @@ enum Part {
 
 /// Runs the backup benchmark and prints its results.
 pub fn run(options: &Options, environment: &Environment) -> Result<()> {
-    machine::prepare_bench_backup()?;
+    install(&[machine::NETWORK_TOOLS, "restic fio nbdcopy"])?;
     let mut report = Report::default();
     if options.only != Some(Part::Memory) {
         compare(options, environment, &mut report)?;

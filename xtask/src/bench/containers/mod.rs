@@ -14,6 +14,7 @@ mod references;
 use super::Environment;
 use super::comparison::{self, ComparisonRow};
 use crate::containers::testbed::Testbed;
+use crate::install::install;
 use crate::{lab, machine};
 use anyhow::Result;
 use clap::Args;
@@ -40,7 +41,8 @@ pub fn run(options: &Options, environment: &Environment) -> Result<()> {
         let figures = Testbed::with(1, |testbed| guests::measure(testbed, options))?;
         return lab::report(&serde_json::to_value(figures)?);
     }
-    machine::prepare_bench_containers()?;
+    machine::prepare_lab()?;
+    install(&[machine::IMAGE_TOOLS, "crun mmdebstrap"])?;
     let mut rows = vec![pull::measure(environment)?];
     if !options.no_lab {
         let scenario = if options.small_kernel { "small-kernel" } else { "density" };

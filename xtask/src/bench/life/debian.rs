@@ -11,6 +11,7 @@
 use crate::bench::Environment;
 use crate::bench::comparison::{self, ComparisonRow};
 use crate::bench::report::quantile;
+use crate::install::install;
 use crate::{build, lab, machine};
 use ::tests::guest::ssh::SshClient;
 use ::tests::{Pool, Running, output, wait_until};
@@ -66,7 +67,7 @@ pub fn run(rounds: usize, environment: &Environment) -> Result<()> {
         bail!("{why}: this benchmark needs KVM that can run Linux guests");
     }
     machine::prepare_bench()?;
-    machine::prepare_logins()?;
+    install(&["ssh-keygen"])?;
     let image = lab::cloud_image_with_grub()?;
     let pool = environment.pool()?.hosts(1).start()?;
     let text = image.to_str().context("the image path is not valid UTF-8")?;

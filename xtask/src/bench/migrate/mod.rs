@@ -20,7 +20,7 @@ use super::qemu::{self, Mode};
 use super::report::{Report, quantile};
 use crate::machine;
 use ::tests::build_probe;
-use ::tests::leftovers::{RUNS_DIR, Run, remove_run};
+use ::tests::leftovers::{Run, remove_run, runs_dir};
 use anyhow::{Result, ensure};
 use baseline::BaselineCost;
 use clap::{Args, ValueEnum};
@@ -28,7 +28,7 @@ use content::Content;
 use paired_runs::{Goals, PairedRun};
 use serde_json::Value;
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use testbed::{Testbed, number};
 
 /// Memory size of the benchmark guest.
@@ -153,7 +153,7 @@ impl GuestFiles {
     }
 
     fn new(content: Content) -> Result<Self> {
-        let (kernel, run) = (build_probe()?, Run::new(Path::new(RUNS_DIR))?);
+        let (kernel, run) = (build_probe()?, Run::new(&runs_dir())?);
         let files = Self { initrd: run.dir.join("content"), kernel, run };
         content.write(&files.initrd)?;
         Ok(files)

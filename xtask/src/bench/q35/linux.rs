@@ -67,10 +67,8 @@ fn create_vm(pool: &Pool, machine: Machine, files: &Path) -> Result<()> {
 
 fn start_in_pool(pool: &Pool) -> Result<()> {
     pool.start_vm(VM, Some("h1"))?;
-    let mut process = ::tests::machine::Machine::connect(&pool.vm_process(VM)?.dir)?;
-    wait_for(PATIENCE, "Linux boots; a slow nested KVM needs --tcg", || {
-        Ok(String::from_utf8_lossy(&process.console(0)?.data).contains(READY))
-    })
+    let console = ::tests::Follower::open(pool, VM)?;
+    wait_for(PATIENCE, "Linux boots; a slow nested KVM needs --tcg", || Ok(console.text().contains(READY)))
 }
 
 fn create_tap(namespace: &str) -> Result<()> {

@@ -20,6 +20,7 @@ pub(super) mod servers;
 use super::memory::FreeMemory;
 use super::report::quantile;
 use crate::bench::Environment;
+use crate::install::install;
 use crate::{build, machine};
 use anyhow::{Context, Result};
 use ceph::Ceph;
@@ -150,9 +151,9 @@ enum Cache {
 
 /// Runs the selected storage benchmarks and prints the results table.
 pub fn run(options: &Options, environment: &Environment) -> Result<()> {
-    machine::prepare_bench_storage()?;
+    install(&[machine::NETWORK_TOOLS, "fio nbdkit"])?;
     if options.beside == Some(ReferenceStore::Ceph) {
-        machine::prepare_ceph()?;
+        install(&["ceph-mon ceph-osd ceph-mgr rbd"])?;
     }
     let profile = environment.profile();
     let folder = Folder::new(&options.dir)?;

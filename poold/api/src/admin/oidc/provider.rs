@@ -4,7 +4,6 @@ use super::attempt::{Attempt, Purpose};
 use super::claims::Claims;
 use super::error::OidcError;
 use super::settings::is_secure;
-use catalogue::{http_client, proxy::ProxySettings};
 use futures::future::BoxFuture;
 use openidconnect::core::{
     CoreAuthPrompt, CoreAuthenticationFlow, CoreClient, CoreClientAuthMethod, CoreGenderClaim, CoreIdToken,
@@ -16,6 +15,7 @@ use openidconnect::{
     EndpointNotSet, EndpointSet, HttpRequest, HttpResponse, IssuerUrl, OAuth2TokenResponse as _,
     PkceCodeChallenge, Scope, SubjectIdentifier, TokenResponse as _,
 };
+use pool_http::{http_client, proxy::ProxySettings};
 use pool_state::state::OidcSettings;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};

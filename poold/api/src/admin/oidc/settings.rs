@@ -2,8 +2,8 @@
 
 use super::error::OidcError;
 use crate::web::CALLBACK_PATH;
-use catalogue::tls::check_ca;
 use openidconnect::url::{Host, Url};
+use pool_http::tls::check_ca;
 use pool_state::PoolState;
 use pool_state::limits::{PEM_BYTES_MAX, TEXT_BYTES_MAX};
 use pool_state::state::{OidcMapping, OidcSettings, Role};

@@ -2,13 +2,13 @@
 
 use super::message::Message;
 use base64::{Engine as _, engine::general_purpose::STANDARD};
-use catalogue::http_client::TIMEOUT;
 use lettre::message::header::ContentType;
 use lettre::transport::smtp::authentication::Credentials;
 use lettre::transport::smtp::client::{Certificate, Tls, TlsParameters};
 use lettre::transport::smtp::extension::ClientId;
 use lettre::transport::smtp::{SMTP_PORT, SUBMISSION_PORT, SUBMISSIONS_PORT};
 use lettre::{AsyncSmtpTransport, AsyncTransport as _, Tokio1Executor};
+use pool_http::http_client::TIMEOUT;
 use pool_state::state::{Mail, MailSecurity};
 use tonic::codegen::StdError;
 use url::Url;

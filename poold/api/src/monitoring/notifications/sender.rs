@@ -7,7 +7,7 @@
 use super::message::{Message, one_line};
 use super::{mail, webhook};
 use crate::monitoring::alerts::{POLL_INTERVAL, no_quorum_notification};
-use catalogue::http_client::TIMEOUT;
+use pool_http::http_client::TIMEOUT;
 use pool_state::command::NotificationCommand::{BeginDelivery, EndDelivery};
 use pool_state::limits::TEXT_BYTES_MAX;
 use pool_state::state::{Alert, Channel, ChannelSettings, ChannelTransport, Delivery};

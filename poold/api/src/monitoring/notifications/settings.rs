@@ -60,7 +60,7 @@ pub(super) fn parse(
     };
     let is_critical_only = value_of(&CRITICAL_ONLY, &spec.severity)
         .ok_or(Invalid("the severity is unknown", "use warning or critical"))?;
-    catalogue::tls::check_ca(&spec.ca_pem)
+    pool_http::tls::check_ca(&spec.ca_pem)
         .map_err(|_| Invalid("the CA is not valid", "give certificates in PEM format, and no private key"))?;
     Ok(ChannelSettings { transport, is_critical_only, ca_pem: spec.ca_pem })
 }

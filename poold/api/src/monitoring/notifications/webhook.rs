@@ -2,10 +2,10 @@
 
 use super::message::Message;
 use base64::{Engine as _, engine::general_purpose::STANDARD};
-use catalogue::{http_client, proxy::ProxySettings};
 use hyper::header::{AUTHORIZATION, CONTENT_TYPE};
 use hyper::{Request, StatusCode};
 use percent_encoding::percent_decode_str;
+use pool_http::{http_client, proxy::ProxySettings};
 use pool_state::state::{Webhook, WebhookFormat};
 use serde_json::{Value, json};
 use url::{Position, Url};

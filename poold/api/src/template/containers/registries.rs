@@ -42,7 +42,7 @@ impl RegistryService for RegistryApi {
         if user.is_empty() != password.is_empty() || user.contains(|it: char| it == ':' || it.is_control()) {
             return Err(invalid("a login needs a password, and a user without colons or control characters"));
         }
-        catalogue::tls::check_ca(&ca_pem).map_err(invalid)?;
+        pool_http::tls::check_ca(&ca_pem).map_err(invalid)?;
         let registry = Box::new(Registry { host, user, password: SecretText(password), plain_http, ca_pem });
         let added = view(&registry);
         self.0.change(&principal, meta, TemplateCommand::AddRegistry { registry }.into()).await?;

@@ -15,6 +15,8 @@ use futures::executor::{LocalPool, LocalSpawner};
 use futures::task::LocalSpawnExt as _;
 use openraft::{AsyncRuntime, OptionalSend, TokioRuntime};
 use rand::RngCore as _;
+use sim_core::agenda::{Agenda, Ticket};
+use sim_core::random::Random;
 use std::cell::{Cell, RefCell};
 use std::future::Future;
 use std::ops::{Add, AddAssign, Sub, SubAssign};
@@ -23,8 +25,6 @@ use std::rc::Rc;
 use std::sync::OnceLock;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
-use storage::simulation::agenda::{Agenda, Ticket};
-use storage::simulation::random::Random;
 use tokio::sync::oneshot;
 
 /// Per-thread state of the simulated async runtime.

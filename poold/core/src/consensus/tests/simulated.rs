@@ -36,10 +36,10 @@ use pool_state::state::{GroupRule, GroupStrength};
 use pool_state::{Command, Entry, EntryForm, PoolState, Seed, Timing, features};
 use proto::ByteCount;
 use rand::Rng as _;
+use sim_core::random::Random;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
-use storage::simulation::random::Random;
 use tempfile::TempDir;
 use tokio::sync::watch;
 

@@ -11,9 +11,9 @@ use crate::{
     state::{HostState, Silence},
     timing::Timing,
 };
+use sim_core::{agenda::Agenda, random::Random};
 use std::collections::BTreeMap;
 use std::time::Duration;
-use storage::simulation::{agenda::Agenda, random::Random};
 use types::HostId;
 
 const HOSTS: u64 = 4;

@@ -1,8 +1,7 @@
 //! Finds the boot loader of a system that was installed with other UEFI variables, as after an import or from a template.
 
 use crate::volumes::DiskBackend;
-use bootdisk::{FirmwareBoot, firmware_boot};
-use guest_io::GuestDisk;
+use bootdisk::{FirmwareBoot, GuestDisk, firmware_boot};
 use std::sync::Arc;
 
 /// Returns the loader on the first disk that boots with UEFI, if it needs a boot entry. The volumes must be active.

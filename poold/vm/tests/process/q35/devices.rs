@@ -50,9 +50,8 @@ async fn cds_change_and_a_disk_grows_and_is_removed_by_force() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_hot_plugged_nic_gets_its_address_and_exchanges_frames() {
-    if !nix::unistd::Uid::effective().is_root() {
-        return eprintln!("skipped: taps need root");
-    }
+    skip::require(skip::Need::Root);
+    skip::require_tools("ip");
     let host = Host::new().await;
     let process = host.spawn_q35(1).await;
     // Without a lease the guest does not boot yet, so it finds the NIC although it has no hot-plug driver.

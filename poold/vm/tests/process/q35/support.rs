@@ -24,6 +24,7 @@ impl Host {
 
     /// Like [`Host::command`], for the q35 process of `epoch` with the program `qemu`.
     pub fn q35_command(&self, epoch: u64, qemu: &str) -> (Command, PathBuf) {
+        skip::require_tools(skip::tools::Q35);
         let (mut command, directory) = self.command(&format!("vm-{VM}-e{epoch}"));
         std::fs::write(directory.join("firmware"), &*FIRMWARE_IMAGE).unwrap();
         command.args(["--qemu", qemu, "--swtpm", "/usr/bin/swtpm", "--accelerator", "tcg"]);

@@ -5,12 +5,12 @@ use super::{BLOCK, VOLUME, incarnation};
 use crate::hashed::HashedBlocks;
 use crate::owner::config::{ActivationStart, ReplicaEndpoint, ReplicaRoute, VolumeConfig};
 use crate::owner::core::{BlockQuery, Command, CommandId, Generation, Input, Output, Owner, TICK};
-use crate::simulation::random::Random;
 use crate::types::{
     AttachRefused, EpochStart, IsrMember, Lineage, SnapshotInfo, Tail, View, VolumeOp, VolumeView,
 };
 use crate::wire::{Answer, Request, RequestId, Response, WireRun, WireVersion};
 use bytes::Bytes;
+use sim_core::random::Random;
 use std::time::Duration;
 use types::{
     AttachmentSecret, BlockIndex, ByteCount, Epoch, IsrVersion, Sequence, SnapshotId, StoreId, VolumeId,

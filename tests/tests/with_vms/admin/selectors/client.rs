@@ -6,7 +6,8 @@ use prost_reflect::{DescriptorPool, DynamicMessage, MethodDescriptor};
 use proto::v1::ErrorDetail;
 use serde_json::Value;
 use std::{path::Path, sync::LazyLock};
-use tests::{api::JsonCodec, wait::PATIENCE};
+use test_clients::api::JsonCodec;
+use tests::wait::PATIENCE;
 use tokio::{runtime::Runtime, time::timeout};
 use tonic::{Request, Status, Streaming, client::Grpc, transport::Channel};
 
@@ -32,8 +33,10 @@ pub struct Client {
 impl Client {
     pub fn connect(config: &Path) -> Result<Self> {
         let runtime = Runtime::new()?;
-        let channel =
-            runtime.block_on(tests::api::connect(&config.to_string_lossy()))?.pop().context("a host")?;
+        let channel = runtime
+            .block_on(test_clients::api::connect(&config.to_string_lossy()))?
+            .pop()
+            .context("a host")?;
         Ok(Self { channel, runtime })
     }
 

@@ -7,8 +7,8 @@ use crate::backup::{Folder, wait_idle};
 use anyhow::{Context as _, Result, ensure};
 use client::Client;
 use serde_json::Value;
-use std::{fs::File, process::Command};
-use tests::wait::{PATIENCE, wait_for};
+use std::fs::File;
+use tests::wait::PATIENCE;
 use tests::{Pool, in_turn, output, pool::Timing};
 
 /// Gives a team one object of each kind, and returns the ID of its migration.
@@ -39,10 +39,8 @@ fn populate(pool: &Pool, team: &str) -> Result<String> {
 fn upload_as_admin(pool: &Pool) -> Result<()> {
     let token = pool.run("user token create admin --role operator")?;
     let header = format!("authorization: Bearer {}", token["token"].as_str().context("a token")?);
-    let mut curl = Command::new("curl");
+    let mut curl = skip::command("curl");
     curl.args(["-fsSk", "--noproxy", "*", "-XPUT", "-d", "data", "-H", &header]);
-    // A follower may not have applied the new token yet.
-    curl.args(["--retry", "3", "--retry-all-errors"]);
     curl.args(
         pool.hosts()
             .iter()
@@ -66,7 +64,6 @@ fn a_limited_role_reaches_only_its_own_objects_in_every_call() -> Result<()> {
     ))?;
     pool.run(&format!("user create ann --role operator --selector team=ours --out {}", config.display()))?;
     let (admin, ann) = (Client::connect(&pool.admin_config())?, Client::connect(&config)?);
-    wait_for(PATIENCE, "the host knows the new user", || Ok(ann.call("UserService/WhoAmI", "{}").is_ok()))?;
     let mut watches = ["LiveService/Watch", "EventService/Watch"].map(|call| ann.open(call, "{}").unwrap());
     let (theirs, ours) = (populate(&pool, "secret")?, populate(&pool, "ours")?);
     pool.run("secret create secret-key /etc/os-release --label team=secret")?;

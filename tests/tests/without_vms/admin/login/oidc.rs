@@ -50,7 +50,7 @@ fn users_of_a_real_provider_get_the_rights_of_their_groups() -> Result<()> {
     fs::write(pool.dir().join("cert.pem"), identity.cert.pem())?;
     fs::write(pool.dir().join("key.pem"), identity.signing_key.serialize_pem())?;
     fs::write(pool.dir().join("secret"), format!("\u{feff}{SECRET}\r\n"))?;
-    let Some(provider) = &mut OidcProvider::real(pool.dir())? else { return Ok(()) };
+    let provider = &mut OidcProvider::real(pool.dir())?;
     let (folder, issuer) = (pool.dir().display(), &provider.issuer);
     let set = format!(
         "oidc set --issuer {issuer} --client-id pool --scope groups --map it=admin --map cn=web,o=x=operator:team=web"
@@ -124,7 +124,7 @@ fn the_providers_admin_is_no_local_user(pool: &Pool, provider: &mut OidcProvider
 #[test]
 fn bad_settings_and_bad_tokens_are_refused() -> Result<()> {
     let _turn = in_turn();
-    let Some(provider) = &mut OidcProvider::mock()? else { return Ok(()) };
+    let provider = &mut OidcProvider::mock()?;
     let pool = Pool::builder().hosts(1).timing(Timing::Fast).injection(Injection::Faults).start()?;
     let set = format!(
         "oidc set --client-id pool --groups-claim realm.roles --map it=admin --issuer {}",

@@ -9,7 +9,7 @@ use std::net::{TcpListener, TcpStream};
 use std::process::{Command, Stdio};
 use std::{fs, time::Duration};
 use tests::wait::{PATIENCE, wait_for};
-use tests::{Pool, Running, in_turn, output, programs};
+use tests::{Pool, Running, in_turn, output};
 
 /// Covers the delay of `no-quorum` on a busy machine.
 const SOON: Duration = Duration::from_secs(240);
@@ -179,7 +179,7 @@ fn an_outlasted_silence_a_failing_channel_and_a_lost_quorum_are_reported() -> Re
 #[test]
 #[ignore = "needs ntfy: `cargo xtask test --long`"]
 fn ntfy_publishes_an_alert_to_a_protected_topic() -> Result<()> {
-    let Some(program) = programs::find("ntfy") else { return Ok(()) };
+    let program = skip::program("ntfy");
     let _turn = in_turn();
     let pool = alerting_pool()?;
     let ntfy = |line: &str| {

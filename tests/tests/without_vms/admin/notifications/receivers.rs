@@ -17,6 +17,7 @@ pub struct Receivers<'p> {
 
 impl<'p> Receivers<'p> {
     pub fn start(pool: &'p Pool) -> Result<Self> {
+        skip::require_tools("/usr/lib/python3/dist-packages/aiosmtpd openssl");
         let mut python = Command::new("/usr/bin/python3");
         python.args(["-c", include_str!("receivers.py")]).current_dir(pool.dir());
         python

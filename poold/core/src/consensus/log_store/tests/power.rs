@@ -3,7 +3,7 @@
 use super::*;
 use openraft::storage::RaftLogStorageExt as _;
 use rand::Rng as _;
-use storage::simulation::random::Random;
+use sim_core::random::Random;
 
 const BLOCK_BYTES: usize = 4096;
 

@@ -200,7 +200,7 @@ impl Http {
     ///
     /// # Errors
     /// Fails if the download fails or the file is larger than `max`.
-    pub(crate) async fn get_small_file(
+    pub async fn get_small_file(
         &self,
         url: &Url,
         way: RedirectPolicy,
@@ -214,12 +214,7 @@ impl Http {
     ///
     /// # Errors
     /// Fails if the request fails or the response is unusable.
-    pub(crate) async fn get(
-        &self,
-        url: &Url,
-        way: RedirectPolicy,
-        from: u64,
-    ) -> Result<FileResponse, HttpError> {
+    pub async fn get(&self, url: &Url, way: RedirectPolicy, from: u64) -> Result<FileResponse, HttpError> {
         let (at, response) = self.follow_redirects(url, way, from, &HeaderMap::new()).await?;
         answer(at.clone(), from, response).map_err(|error| error.blame_mirror(url, &at))
     }

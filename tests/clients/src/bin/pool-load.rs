@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
-use tests::api::connect;
+use test_clients::api::connect;
 use tonic::transport::Channel;
 
 /// Memory size of each VM created by `storm`. It is small so that small hosts suffice; the VMs are never started.

@@ -234,7 +234,7 @@ async fn with_connect_timeout<T>(step: impl Future<Output = io::Result<T>>) -> i
 }
 
 /// Connects through a proxy to a URL that has already passed the address filter.
-pub(crate) async fn connect_via_proxy(proxy: &Proxy, url: &Url, from: u64) -> Result<Connection, DialError> {
+pub async fn connect_via_proxy(proxy: &Proxy, url: &Url, from: u64) -> Result<Connection, DialError> {
     let (host, port) = url.host().zip(url.port_or_known_default()).ok_or(DialError::Unusable)?;
     let failed = |source| DialError::Proxy { proxy: proxy.clone(), source };
     let mut stream = connect_to_proxy(proxy).await?;

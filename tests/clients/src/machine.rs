@@ -1,15 +1,15 @@
 //! Direct client for a VM process's `Machine` service. Checkers use it to be independent of the daemon, which may be
 //! dead or wrong.
 
-use crate::VmProcess;
-use crate::guest::probe::Summary;
-use crate::wait::{PATIENCE, wait_until};
 use anyhow::{Context, Result};
 use hyper_util::rt::TokioIo;
 use proto::v1::machine_client::MachineClient;
 use proto::v1::{ConsoleReadRequest, MachineStatus, MachineStatusRequest};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
+use tests::VmProcess;
+use tests::guest::probe::Summary;
+use tests::wait::{PATIENCE, wait_until};
 use tokio::net::UnixStream;
 use tokio::runtime::Runtime;
 use tonic::transport::{Channel, Endpoint, Uri};
@@ -76,23 +76,21 @@ impl Machine {
     }
 }
 
-impl VmProcess {
-    /// Connects to the VM process, retrying in case it is starved of CPU time.
-    ///
-    /// # Errors
-    /// Fails if the process does not reply.
-    pub fn machine(&self) -> Result<Machine> {
-        wait_until(PATIENCE, "the process of the VM answers", || Machine::connect(&self.dir).map(Some))
-    }
+/// Connects to the VM process, retrying in case it is starved of CPU time.
+///
+/// # Errors
+/// Fails if the process does not reply.
+pub fn connect(process: &VmProcess) -> Result<Machine> {
+    wait_until(PATIENCE, "the process of the VM answers", || Machine::connect(&process.dir).map(Some))
+}
 
-    /// Summarizes the probe guest's console output, bypassing the daemon. Retries like [`VmProcess::machine`].
-    ///
-    /// # Errors
-    /// Fails if the process does not reply.
-    pub fn probe(&self) -> Result<Summary> {
-        let piece = wait_until(PATIENCE, "the process of the VM answers", || {
-            Machine::connect(&self.dir)?.console(0).map(Some)
-        })?;
-        Ok(Summary::of_console(&String::from_utf8_lossy(&piece.data)))
-    }
+/// Summarizes the probe guest's console output, bypassing the daemon. Retries like [`connect`].
+///
+/// # Errors
+/// Fails if the process does not reply.
+pub fn probe(process: &VmProcess) -> Result<Summary> {
+    let piece = wait_until(PATIENCE, "the process of the VM answers", || {
+        Machine::connect(&process.dir)?.console(0).map(Some)
+    })?;
+    Ok(Summary::of_console(&String::from_utf8_lossy(&piece.data)))
 }

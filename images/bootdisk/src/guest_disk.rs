@@ -1,7 +1,7 @@
-//! Lets `bootdisk` search a guest's disks.
+//! Reads a guest's disk through its block backend.
 
-use crate::block::BlockBackend;
-use bootdisk::{Disk, ReadDone};
+use crate::disk::{Disk, ReadDone};
+use guest_io::BlockBackend;
 use std::sync::Arc;
 
 /// Adapts a guest's block backend so that the boot loader can read it before the guest starts.

@@ -1,7 +1,7 @@
 //! HTTP proxy support: selects the proxy for a download and writes the requests to it.
 //!
 //! https goes through a `CONNECT` tunnel. Plain http uses a `GET` with the absolute URL, since proxies usually allow
-//! tunnels to port 443 only. Both requests are written here, so a [sandboxed](crate::confined) process neither sees the
+//! tunnels to port 443 only. Both requests are written here, so a sandboxed process neither sees the
 //! credentials nor chooses another server.
 //!
 //! Invariant: credentials appear in no error and in no `Display` or `Debug` output.
@@ -169,7 +169,7 @@ impl ProxySettings {
         self.with(|name| std::env::var(name).ok())
     }
 
-    pub(crate) fn with(&self, environment: impl Fn(&str) -> Option<String>) -> Result<Proxies, ProxyError> {
+    pub fn with(&self, environment: impl Fn(&str) -> Option<String>) -> Result<Proxies, ProxyError> {
         let variable = |name: &str| {
             let mut names = [name.to_owned(), name.to_uppercase()].into_iter();
             names.find_map(|name| environment(&name).filter(|value| !value.trim().is_empty()).zip(Some(name)))

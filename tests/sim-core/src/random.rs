@@ -1,5 +1,5 @@
-//! The random number generator of all simulations, including those in other crates. Changing how numbers are drawn
-//! changes the histories of all known seeds.
+//! The random number generator of all simulations. Changing how numbers are drawn changes the histories of all known
+//! seeds.
 
 use rand::rngs::StdRng;
 use rand::{Rng, RngCore, SeedableRng};

@@ -1,4 +1,4 @@
-//! Detects whether this machine's KVM runs guests natively or interprets them. `xtask` compiles this file too.
+//! Detects whether this machine's KVM runs guests natively or interprets them.
 //!
 //! Some virtual machines offer a KVM that interprets guest instructions. Small guests run on it, but Linux doesn't boot
 //! in any useful time. A loop of 20,000 iterations shows the difference: it takes a few microseconds natively, and ten
@@ -81,9 +81,8 @@ mod tests {
 
     #[test]
     fn the_loop_ends_and_is_timed() {
-        if std::fs::File::options().read(true).write(true).open("/dev/kvm").is_ok() {
-            let time = best_time().unwrap();
-            assert!(time > Duration::from_micros(1) && time < Duration::MAX, "{time:?}");
-        }
+        skip::require(skip::Need::Kvm);
+        let time = best_time().unwrap();
+        assert!(time > Duration::from_micros(1) && time < Duration::MAX, "{time:?}");
     }
 }
