@@ -72,6 +72,8 @@ pub struct NodeContext {
     pub shutdown: CancellationToken,
 }
 
+pool_state::declare_thread_safe!(NodeContext);
+
 /// Error from proposing a host's report to the pool.
 #[derive(Debug, thiserror::Error)]
 pub enum ReportError {

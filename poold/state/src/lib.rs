@@ -58,6 +58,7 @@ pub mod scope;
 pub mod spec;
 pub mod state;
 pub mod stored;
+mod thread_safe;
 pub mod timing;
 mod wording;
 pub mod workload;

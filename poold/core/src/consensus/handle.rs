@@ -122,6 +122,8 @@ pub struct Consensus {
     stop: CancellationToken,
 }
 
+pool_state::declare_thread_safe!(Consensus);
+
 impl Consensus {
     /// Creates empty Raft stores for a host that founds or joins a pool, removing the leftovers of an interrupted
     /// attempt.

@@ -6,6 +6,7 @@
 use super::handle::{ANSWER_TIMEOUT, ATTEMPT_TIMEOUT, Consensus, RETRY};
 use super::{Applied, payload};
 use crate::clock::pool_ms;
+use futures::FutureExt as _;
 use openraft::error::{ClientWriteError, RaftError};
 use pool_state::{Command, Entry, EntryForm, Outcome, PoolState, Rejection, Seed, features::Feature};
 use proto::HostId;
@@ -91,7 +92,8 @@ impl Consensus {
         let entry = stamp(command, meta, &state)?;
         let mut proposed = false;
         while Instant::now() < deadline {
-            match self.attempt(&entry, deadline).await? {
+            // The box spares rustc a walk through Raft's and gRPC's futures for every caller.
+            match self.attempt(&entry, deadline).boxed().await? {
                 Attempt::Answered(index, result) => return Ok((index, result?)),
                 Attempt::NotProposed => {}
                 Attempt::Unanswered => proposed = true,

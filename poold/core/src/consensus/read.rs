@@ -2,6 +2,7 @@
 
 use super::handle::{ANSWER_TIMEOUT, ATTEMPT_TIMEOUT, Consensus, RETRY};
 use crate::clock::boottime;
+use futures::FutureExt as _;
 use pool_state::PoolState;
 use proto::v1::ReadIndexRequest;
 use std::sync::Arc;
@@ -32,7 +33,8 @@ impl Consensus {
         let (index, asked) = loop {
             let limit = deadline.min(Instant::now() + ATTEMPT_TIMEOUT);
             let asked = boottime();
-            match timeout_at(limit, self.read_index()).await {
+            // The box spares rustc a walk through Raft's and gRPC's futures for every caller.
+            match timeout_at(limit, self.read_index().boxed()).await {
                 Ok(Ok(index)) => break (index, asked),
                 Ok(Err(NoIndex)) | Err(_) if Instant::now() + RETRY < deadline => sleep(RETRY).await,
                 Ok(Err(NoIndex)) | Err(_) => return Err(ReadError::NoQuorum),

@@ -140,3 +140,5 @@ impl From<&Creation> for Command {
         }
     }
 }
+
+crate::declare_thread_safe!(Command);

@@ -424,3 +424,5 @@ pub enum Rejection {
     #[error(transparent)]
     Container(#[from] ContainerRejection),
 }
+
+crate::declare_thread_safe!(Rejection);

@@ -217,21 +217,7 @@ pub struct PoolState {
     pub index: Index,
 }
 
-// Implement `Send` and `Sync` explicitly to save compile time. Otherwise the compiler checks all of `PoolState`'s field
-// types for each async method that holds one, which takes a third of a debug build of `poold-api`. Test builds omit
-// these impls, so that the assertion below proves that both traits really hold.
-#[cfg(not(test))]
-// SAFETY: all fields of `PoolState` are `Send`. The test build omits this impl and checks that with
-// `assert_send_and_sync`.
-unsafe impl Send for PoolState {}
-#[cfg(not(test))]
-// SAFETY: all fields are `Sync`, as the compile-time assertion below proves in test builds.
-unsafe impl Sync for PoolState {}
-
-const _: () = {
-    const fn assert_send_and_sync<T: Send + Sync>() {}
-    assert_send_and_sync::<PoolState>();
-};
+crate::declare_thread_safe!(PoolState);
 
 /// Identity and settings of the pool.
 #[derive(Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
