@@ -29,7 +29,7 @@ pub fn build(name: &'static str) -> Result<PathBuf> {
     CacheEntry::of(name, &recipe).make(&target_root().join("systems"), |folder| {
         ["apt-get", KEYRING, tools_of(name)].into_iter().try_for_each(skip::check_tools)?;
         let mut bash = Command::new("bash");
-        bash.args(["-c", r#". "$1"; . "$2""#, name]).args(&scripts).current_dir(folder);
+        bash.args(["-c", r#". "$1"; . "$2""#, "recipe"]).args(&scripts).current_dir(folder);
         output::run(&mut bash, RECIPE_DEADLINE)?.ok().map(drop)
     })
 }
