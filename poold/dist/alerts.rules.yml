@@ -144,7 +144,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: 'a drained host is switched off; below feature level 6, `host-lost` is raised after the same time'
+          summary: 'a drained host is switched off'
           description: 'when the maintenance is over, start the host and return it to service with `poolctl host restore`'
       - alert: PoolVolumeDamaged
         expr: 'max by (alert) (pool_alerts{alert="volume-damaged"}) > 0'
