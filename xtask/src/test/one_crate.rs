@@ -75,7 +75,8 @@ mod tests {
     use ::tests::binaries::ALL_PACKAGES;
     use std::collections::BTreeSet;
 
-    /// Returns each package that a build needs, with its features.
+    /// Returns each package that a build needs, with its features. Build dependencies are left out, since `cargo tree`
+    /// mixes up their features with those of the same libraries in programs.
     fn features(packages: &[&str], edges: &str) -> BTreeSet<String> {
         let tree = ["tree", "--offline", "--prefix", "none", "--format", "{p} {f}", "--edges", edges];
         output(&[&tree, packages].concat()).unwrap().lines().map(|line| line.replace(" (*)", "")).collect()
@@ -83,11 +84,11 @@ mod tests {
 
     #[test]
     fn demo_and_tests_build_libraries_with_the_same_features() {
-        let (workspace, all) = (Workspace::read().unwrap(), features(&["--workspace"], "normal,build,dev"));
+        let (workspace, all) = (Workspace::read().unwrap(), features(&["--workspace"], "normal,dev"));
         for (packages, edges) in [
-            (&["--workspace"][..], "normal,build"),
-            (&ALL_PACKAGES, "normal,build"),
-            (&workspace.select_programs(), "normal,build,dev"),
+            (&["--workspace"][..], "normal"),
+            (&ALL_PACKAGES, "normal"),
+            (&workspace.select_programs(), "normal,dev"),
         ] {
             let other = &features(packages, edges) - &all;
             assert!(
