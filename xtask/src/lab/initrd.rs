@@ -193,7 +193,7 @@ impl Contents<'_> {
 
     /// Returns each program to pack, with its directory in the initramfs.
     fn programs(&self) -> Result<Vec<(String, Program)>> {
-        let built = Programs::build(self.profile, self.needs(Need::Tests))?;
+        let built = Programs::build(self.profile, self.scenarios)?;
         let tests = format!("{BUILT}/deps");
         let mut all = vec![
             (tests.clone(), built.get(Kind::Test, "vmm-machine")?),

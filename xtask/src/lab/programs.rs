@@ -1,5 +1,6 @@
 //! Prepares our programs for the lab machine: builds and strips them, and finds their shared libraries.
 
+use super::scenarios::{Need, Scenario};
 use crate::build::{Profile, RELEASED_PACKAGES};
 use ::tests::binaries::{ALL_PACKAGES, PROGRAMS};
 use anyhow::{Context, Result, bail, ensure};
@@ -50,13 +51,18 @@ impl Programs {
     ///
     /// With [`Profile::Release`] the pool's programs are those of a release, and the VMM's example is optimised for the
     /// benchmarks. The tests that drive them stay unoptimised, which saves a second release build of the workspace.
-    pub fn build(profile: Profile, needs_all_tests: bool) -> Result<Self> {
+    pub fn build(profile: Profile, scenarios: &[&Scenario]) -> Result<Self> {
         let mut built = Vec::new();
         if profile == Profile::Release {
             built.extend(Self::run(profile.cargo("build").args(RELEASED_PACKAGES).arg(PROGRAMS))?);
+        }
+        if profile == Profile::Release
+            && scenarios.iter().any(|it| it.script.contains("vmm-lab") || it.needs(Need::Booted))
+        {
             built.extend(Self::run(profile.cargo("build").args(["-p", "vmm", "--example", "lab"]))?);
         }
-        let tests = if needs_all_tests { &ALL_TESTS[..] } else { &OWN_TESTS };
+        let tests =
+            if scenarios.iter().any(|it| it.needs(Need::Tests)) { &ALL_TESTS[..] } else { &OWN_TESTS };
         let mut command = Profile::Dev.cargo("build");
         built.extend(Self::run(command.args(ALL_PACKAGES).arg(PROGRAMS).args(tests).args(EXAMPLES))?);
         Ok(Self(built))
