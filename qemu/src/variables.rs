@@ -111,6 +111,7 @@ mod tests {
     use crate::nvram::{Nvram, SLOT_BYTES};
 
     fn template(file: FirmwareFile) -> Vec<u8> {
+        skip::require_tools(skip::tools::Q35);
         crate::host::collect_firmware("/".as_ref()).unwrap().get(file).unwrap().to_vec()
     }
 

@@ -439,6 +439,8 @@ mod tests {
 
     #[test]
     fn a_touched_page_is_waited_for_and_others_are_there_at_once() {
+        // userfaultfd needs root.
+        skip::require(skip::Need::Root);
         let memory = Arc::new(Memory::new(ByteCount(4 << 20)).unwrap());
         memory.write_pages(PageIndex(0), &[7; 40 * BLOCK_BYTES]).unwrap();
         let (told, faults) = mpsc::channel();
@@ -470,6 +472,8 @@ mod tests {
 
     #[test]
     fn pages_that_come_twice_stay_as_they_came_first_and_empty_ones_are_not_waited_for() {
+        // userfaultfd needs root.
+        skip::require(skip::Need::Root);
         let memory = Arc::new(Memory::new(ByteCount(4 << 20)).unwrap());
         let (told, faults) = mpsc::channel();
         let sink = Box::new(move |page| told.send(page).unwrap());

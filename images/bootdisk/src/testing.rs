@@ -146,6 +146,12 @@ pub fn prototype(root: &Root) -> tempfile::NamedTempFile {
 /// Runs a program, also if it is in `/usr/sbin` and not on `PATH`, and returns its output.
 pub fn run(command: &[&str]) -> String {
     let (program, arguments) = command.split_first().unwrap();
+    if ["unshare", "losetup"].contains(program) {
+        skip::require(skip::Need::Root);
+    }
+    if ["sh", "env", "unshare"].contains(program) {
+        skip::require_tools(&arguments.join(" "));
+    }
     let mut command = skip::command(program);
     // `mkfs.xfs` creates file systems below 300 MiB only if these test variables are set.
     let command = command.args(arguments).envs([("TEST_DIR", "1"), ("TEST_DEV", "1"), ("QA_CHECK_FS", "1")]);

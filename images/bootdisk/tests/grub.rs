@@ -8,7 +8,6 @@ mod memory;
 use bootdisk::FileSystem;
 use memory::Memory;
 use std::fmt::Write as _;
-use std::path::Path;
 use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -424,7 +423,7 @@ fn without_blanks(text: &str) -> String {
 }
 
 fn compare(seeds: std::ops::Range<u64>) {
-    assert!(Path::new(MODULES).exists(), "grub-emu is missing; run `apt-get install grub-emu`");
+    skip::require_tools("grub-emu");
     let seeds = match std::env::var("GRUB_SEED").map(|seed| seed.parse().unwrap()) {
         Ok(seed) => seed..seed + 1,
         Err(_) => seeds,

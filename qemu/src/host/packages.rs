@@ -251,6 +251,7 @@ mod tests {
 
     #[test]
     fn a_variable_store_must_fit_and_its_keys_are_judged() {
+        skip::require_tools(skip::tools::Q35);
         let mut image = collect_firmware(Path::new("/")).unwrap();
         let empty = image.get(FirmwareFile::UefiVariables).unwrap().clone();
         let error = replace_variables(&mut image, "text".into()).unwrap_err();

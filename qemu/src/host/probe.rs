@@ -159,6 +159,7 @@ mod tests {
 
     #[test]
     fn the_installed_programs_report_their_capabilities() {
+        skip::require_tools(skip::tools::Q35);
         let qemu = probe_qemu(Path::new("qemu-system-x86_64"), Accelerator::Tcg).unwrap();
         assert!(qemu.machine_types.contains(MACHINE_TYPE_DEFAULT), "{qemu:?}");
         let library = probe_swtpm(Path::new("swtpm")).unwrap();

@@ -72,7 +72,7 @@ const UNIT_TOOLS: &[&str] = &[
     IMAGE_TOOLS,
     Q35,
     "qemu-img bsdtar xorriso grub-emu gpg-agent gpgv tinyproxy /bin/busybox",
-    "restic garage jq /usr/share/zoneinfo/Europe/Berlin",
+    "mmdebstrap restic garage jq /usr/share/zoneinfo/Europe/Berlin",
 ];
 
 /// The clients and servers that the end-to-end tests run against a pool.
@@ -154,7 +154,7 @@ static STEPS: &[Step] = &[
         .full(),
     Step::new("long-tests", "tests that are marked as long", long_tests)
         .needs(TESTS)
-        .tools(&["virtualenv mmdebstrap minio ntfy grpcurl"])
+        .tools(&["virtualenv minio ntfy grpcurl"])
         .long(),
     Step::new("long-footprint", "the memory of the release programs", long_footprint)
         .needs(PROGRAMS)

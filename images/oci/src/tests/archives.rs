@@ -6,6 +6,7 @@ use catalogue::confined::UnpackOrder;
 
 /// Unpacks the output of the command `filter`, and returns the image's reference and the content of its file `/a`.
 fn unpacked(archive: &[u8], filter: &str, order: &UnpackOrder) -> Result<String> {
+    skip::require_tools("mke2fs");
     let folder = folder();
     fs::write(folder.path().join("plain"), [archive, &[0; 1024]].concat())?;
     shell(folder.path(), &format!("< plain {filter} > file"));

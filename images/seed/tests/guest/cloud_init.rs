@@ -25,6 +25,8 @@ impl Guest {
 
     /// Boots the same root file system with each seed in turn, running the paired preparation script first.
     fn boot<const N: usize>(boots: [(&str, &Seed); N]) -> [Self; N] {
+        skip::require(skip::Need::Root);
+        skip::require_tools("mmdebstrap");
         static ROOT: OnceLock<std::path::PathBuf> = OnceLock::new();
         let root = ROOT.get_or_init(|| {
             cached_directory("cloud-init", &format!("{RELEASE} {PACKAGES}"), |folder| {

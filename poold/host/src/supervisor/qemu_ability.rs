@@ -117,6 +117,7 @@ mod tests {
 
     #[test]
     fn qemu_is_probed_once_for_each_installation() {
+        skip::require_tools(skip::tools::Q35);
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("qemu");
         let settings = QemuSettings { qemu: Some(path.clone()), swtpm: None, accelerator: Accelerator::Tcg };

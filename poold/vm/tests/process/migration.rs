@@ -181,6 +181,8 @@ async fn a_running_guest_moves_with_its_memory_and_its_disk() {
 /// the target before most of its working set has arrived, and find every page intact.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_guest_that_outruns_the_link_runs_before_its_pages_are_there() {
+    // userfaultfd needs root.
+    skip::require(skip::Need::Root);
     // Use a guest without a disk, so that it dirties its whole working set within one pre-copy round. It writes random
     // data, because compressible pages would all reach the target before it could fault on them.
     let (mut pair, outgoing) = Pair::with_guest("wss=256K noise=1 rate=0 disk=0").await;

@@ -345,6 +345,8 @@ fn a_guest_whose_pages_come_on_demand_waits_for_its_link_and_finds_its_memory_wh
 #[test]
 #[ignore = "the tests of `migrate` lose such sources, too: `cargo xtask test --long`"]
 fn a_guest_whose_source_dies_before_all_of_its_pages_are_there_boots_anew() -> Result<()> {
+    // userfaultfd needs root.
+    skip::require(skip::Need::Root);
     let _turn = alone();
     let pool = Pool::builder().timing(Timing::Fast).network(Network::Namespaces).start()?;
     let (source, _) = start_post_copy(&pool)?;
