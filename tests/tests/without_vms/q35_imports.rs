@@ -69,6 +69,7 @@ fn a_windows_disk_gets_the_q35_machine_on_every_way_into_the_pool() -> Result<()
 
 #[test]
 fn a_pool_without_qemu_keeps_an_import_and_says_how_to_boot_it() -> Result<()> {
+    skip::require_tools(skip::tools::Q35);
     let _turn = in_turn();
     let pool = Pool::builder().hosts(1).start()?;
     write_windows_disk(&pool)?;

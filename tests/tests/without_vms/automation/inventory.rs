@@ -8,6 +8,7 @@ use tests::{Pool, binaries::Binaries, in_turn, pool::Timing, wait::PATIENCE};
 
 #[test]
 fn ansible_reads_the_inventory_and_does_not_evaluate_descriptions() -> Result<()> {
+    skip::require_tools("/usr/bin/ansible-inventory");
     let _turn = in_turn();
     let pool = Pool::builder().hosts(1).timing(Timing::Fast).start()?;
     import_template(&pool)?;

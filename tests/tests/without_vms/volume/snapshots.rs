@@ -167,6 +167,7 @@ fn check_prefix(image: &Path, acked_before: u64, acked_after: u64) -> Result<()>
 
 #[test]
 fn snapshots_under_writes_hold_a_moment_whoever_dies_meanwhile() -> Result<()> {
+    skip::require_tools("qemu-io");
     let _turn = in_turn();
     let pool = Pool::builder().timing(Timing::Fast).start()?;
     pool.json(&["volume", "create", "data", "--size", "16MiB"])?;
