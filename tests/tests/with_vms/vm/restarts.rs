@@ -79,7 +79,12 @@ fn the_vm_of_higher_priority_comes_back_first_and_the_other_when_there_is_room()
 fn the_plan_for_two_dead_hosts_is_what_happens_when_they_die() -> Result<()> {
     let _turn = in_turn();
     // Give each host enough memory for two of the test's VMs.
-    let pool = Pool::builder().hosts(5).timing(Timing::Fast).vm_memory_bytes(130 << 20).start()?;
+    let pool = Pool::builder()
+        .hosts(5)
+        .separate_sessions()
+        .timing(Timing::Fast)
+        .vm_memory_bytes(130 << 20)
+        .start()?;
     pool.import_probe()?;
     for host in pool.hosts() {
         // Wait until every host has the kernel image: a VM can't restart if only failed hosts hold it.
