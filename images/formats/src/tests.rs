@@ -15,7 +15,11 @@ use tempfile::TempDir;
 const SIZE: usize = (5 << 20) + 1536;
 
 fn qemu_img(arguments: &[&str]) {
-    let done = skip::command("qemu-img").args(arguments).output().unwrap();
+    // QEMU times its key derivation, and gives up if the kernel has charged it no tick of CPU time.
+    const TIMING_FAILED: &str = "Unable to get accurate CPU usage";
+    let mut attempts = (0..20).map(|_| skip::command("qemu-img").args(arguments).output().unwrap());
+    let done = attempts.find(|done| !String::from_utf8_lossy(&done.stderr).contains(TIMING_FAILED));
+    let done = done.expect(TIMING_FAILED);
     assert!(done.status.success(), "qemu-img {arguments:?}: {}", String::from_utf8_lossy(&done.stderr));
 }
 
