@@ -60,8 +60,7 @@ pub struct Settings {
     /// Whether the guest agent freezes file systems for snapshots [default for a new VM: on]
     #[arg(long, value_name = "on|off", value_parser = BoolishValueParser::new())]
     freeze: Option<bool>,
-    /// Bus for disks and NICs; changing it may rename the guest's interfaces [default for a new VM: pci; below feature
-    /// level 5 mmio, except with --from]
+    /// Bus for disks and NICs; changing it may rename the guest's interfaces [default for a new VM: pci]
     #[arg(long, value_enum)]
     bus: Option<Bus>,
     /// Maximum memory for hot-plug, at most 4 times the boot memory; 0 disables memory hot-plug [default for a new VM:
