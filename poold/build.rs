@@ -8,8 +8,9 @@ fn main() {
         // glibc 2.36, as in Debian 12 and later.
         println!("cargo:rustc-link-arg-bins=-Wl,-z,pack-relative-relocs");
         // Fold identical functions, such as the decoders of stored objects. Rust's bundled linker supports this; a
-        // custom linker may not.
-        if std::env::var_os("RUSTC_LINKER").is_none() {
+        // custom linker may not. It would add seconds to each development build.
+        let is_release = std::env::var("PROFILE").is_ok_and(|profile| profile == "release");
+        if is_release && std::env::var_os("RUSTC_LINKER").is_none() {
             println!("cargo:rustc-link-arg-bins=-Wl,--icf=all");
         }
     }

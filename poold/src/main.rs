@@ -10,9 +10,6 @@ use tracing_subscriber::filter::Targets;
 use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::util::SubscriberInitExt as _;
 
-/// Number of runtime worker threads. The daemon mostly waits for disks and peers, and the VMs need the cores.
-const WORKER_THREADS: usize = 2;
-
 /// Returns the first valid log filter among the candidates, and an error message for each invalid one before it.
 fn log_filter(settings: [(&str, Option<String>); 3]) -> (Targets, Vec<String>) {
     let mut mistakes = Vec::new();
@@ -71,13 +68,7 @@ fn main() -> ExitCode {
             "this build is for chaos campaigns only: a safety rule is disabled"
         );
     }
-    let runtime =
-        tokio::runtime::Builder::new_multi_thread().worker_threads(WORKER_THREADS).enable_all().build();
-    let result = match runtime {
-        Ok(runtime) => runtime.block_on(commands::run(cli.command)),
-        Err(error) => Err(commands::Failure::failed(format!("can't start the async runtime: {error}"))),
-    };
-    match result {
+    match commands::run(cli.command) {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => {
             eprintln!("poold: {}", failure.message);

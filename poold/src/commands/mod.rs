@@ -20,6 +20,9 @@ use poold_core::config::{ConfigError, HostConfig};
 use poold_core::faults;
 use std::path::Path;
 
+/// Number of runtime worker threads. The daemon mostly waits for disks and peers, and the VMs need the cores.
+const WORKER_THREADS: usize = 2;
+
 /// A failed command's message and exit code.
 #[derive(Debug)]
 pub struct Failure {
@@ -99,11 +102,20 @@ fn short_path_to(data: &Path) -> Result<DataDirPath, Failure> {
     })
 }
 
-/// Runs a command to completion.
+/// Runs a command to completion. If this function were async, the program would compile all commands after the library.
 ///
 /// # Errors
 /// Fails with the message and exit code for the operator.
-pub async fn run(command: CliCommand) -> Result<(), Failure> {
+pub fn run(command: CliCommand) -> Result<(), Failure> {
+    tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(WORKER_THREADS)
+        .enable_all()
+        .build()
+        .map_err(|error| Failure::failed(format!("can't start the async runtime: {error}")))?
+        .block_on(dispatch(command))
+}
+
+async fn dispatch(command: CliCommand) -> Result<(), Failure> {
     match command {
         CliCommand::Init { host, name, timing } => init::run(host, name, timing).await,
         CliCommand::Join { host, witness, token } => join::run(host, witness, &token).await,
