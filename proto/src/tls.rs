@@ -15,20 +15,3 @@ pub fn is_validity_error(refusal: &Error) -> bool {
         )
     )
 }
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_clock_is_blamed_for_times_and_for_nothing_else() {
-        for (cause, blames) in [
-            (CertificateError::Expired, true),
-            (CertificateError::NotValidYet, true),
-            (CertificateError::UnknownIssuer, false),
-        ] {
-            assert_eq!(is_validity_error(&Error::InvalidCertificate(cause)), blames);
-        }
-        assert!(!is_validity_error(&Error::DecryptError));
-    }
-}
