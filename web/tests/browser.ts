@@ -3,8 +3,8 @@ import { createRequire } from "node:module";
 import { type Browser, type BrowserContextOptions, chromium, type Page } from "playwright-core";
 import { inject, type TestContext } from "vitest";
 
-/** Debian's Chromium, with background networking disabled. */
-const PROGRAM = process.env.CHROMIUM ?? "/usr/bin/chromium";
+/** Debian's headless Chromium, without background networking. The full browser builds a window for each page. */
+const PROGRAM = process.env.CHROMIUM ?? "/usr/bin/chromium-headless-shell";
 const ARGUMENTS = [
   "--disable-gpu",
   "--disable-quic",

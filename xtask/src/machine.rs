@@ -23,7 +23,7 @@ pub const IMAGE_TOOLS: &str = "umoci skopeo docker-registry openssl setcap xz bz
 
 /// Ensures that Chromium is installed, unless `CHROMIUM` names a browser.
 pub fn prepare_browser() -> Result<()> {
-    if std::env::var_os("CHROMIUM").is_some() { Ok(()) } else { install(&["chromium"]) }
+    if std::env::var_os("CHROMIUM").is_some() { Ok(()) } else { install(&["chromium-headless-shell"]) }
 }
 
 /// Ensures that the machine can run a pool of real processes, including KVM.

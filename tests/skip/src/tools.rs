@@ -49,7 +49,7 @@ pub const ALL: &[(&str, Source)] = &[
     ("ceph-mgr", Debian("ceph-mgr")),
     ("ceph-mon", Debian("ceph-mon")),
     ("ceph-osd", Debian("ceph-osd")),
-    ("chromium", Debian("chromium")),
+    ("chromium-headless-shell", Debian("chromium-headless-shell")),
     ("crun", Debian("crun")),
     ("curl", Debian("curl")),
     ("debugfs", Debian("e2fsprogs")),

@@ -5,7 +5,7 @@ import { vi } from "vitest";
 import { DIRECTORY, PROBE } from "../operator.ts";
 
 /** Command line of a lightly loaded test guest with an agent. */
-export const GUEST = "wss=1M rate=16M light=1 agent=1";
+export const GUEST = "wss=1M rate=4M light=1 agent=1";
 
 export const NO_SIGNAL = new AbortController().signal;
 export const ignore = (): void => undefined;

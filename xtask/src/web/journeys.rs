@@ -24,12 +24,9 @@ use std::process::{Command, Stdio};
 /// Password of the test pool's administrator.
 const PASSWORD: &str = "correct horse battery";
 
-/// Command line of the test guests: one console line and one write per second, and little other load, because they
+/// Command line of the test guests: one heartbeat and one flush per second, and little other load, because they
 /// share the CPUs with Chromium.
-const GUEST: &str = "wss=1M rate=16M light=1 disk=1";
-
-/// Command line of the guests in the README's screenshot, which shows the CPU load of this machine.
-const IDLE_GUEST: &str = "wss=1M rate=1M light=1 disk=1";
+const GUEST: &str = "wss=1M rate=1M light=1 disk=1";
 
 /// Size of the template's empty disk image; the test guest has its own kernel.
 const IMAGE_BYTES: u64 = 16 << 20;
@@ -62,7 +59,7 @@ pub fn run() -> Result<()> {
     if is_long { containers(&folder) } else { Ok(()) }
 }
 
-/// Runs the browser tests of `cargo xtask test`: all pages against an in-memory pool, then some against real hosts.
+/// Runs the browser tests of `cargo xtask test --full`: all pages against an in-memory pool, then some against real hosts.
 pub fn check(programs: &Path) -> Result<()> {
     if !is_ready()? {
         return Ok(());
@@ -157,7 +154,7 @@ fn picture_of_real_pool(programs: &Path, folder: &Path) -> Result<()> {
         ("git", "256MiB", "h3"),
         ("dns", "64MiB", "h3"),
     ] {
-        pool.start_probe(name, memory, IDLE_GUEST, Some(host))?;
+        pool.start_probe(name, memory, GUEST, Some(host))?;
     }
     pool.poolctl(&["vm", "migrate", "web2", "--to", "h2"])?.ok()?;
     let (_console, address) = open(&pool)?;

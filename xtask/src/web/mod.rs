@@ -7,7 +7,7 @@
 //!  web/src, web/public, versions of the packages ──────┘                              ├─ sources.txt: their hash
 //!                                                                                     └─ libraries.txt: what it contains
 //! ```
-//! Built and generated files are committed, so that building a checkout needs only Rust. `cargo xtask test` compares
+//! Built and generated files are committed, so that building a checkout needs only Rust. The full check compares
 //! the source hash. If Node is installed, it also rebuilds the console, compares the files, and tests the pages in
 //! Chromium.
 
@@ -47,7 +47,7 @@ pub fn run() -> Result<()> {
     check_and_build(&web, &web.join("dist"))
 }
 
-/// Checks for `cargo xtask test` that the committed `web/dist` matches the current sources.
+/// Checks that the committed `web/dist` matches the current sources.
 pub fn check() -> Result<()> {
     let web = workspace_dir().join("web");
     let dist = web.join("dist");
