@@ -7,11 +7,14 @@
 //! The last two need KVM and the release's programs, which the script `unpack-programs` finds or builds.
 
 use crate::build;
+use crate::together::{self, Job};
 use ::tests::binaries::workspace_dir;
+use ::tests::clock;
 use ::tests::skip::{self, Need};
 use anyhow::{Context as _, Result, bail};
 use std::path::Path;
 use std::process::Command;
+use std::time::UNIX_EPOCH;
 
 /// Commit hashes of releases 0.1, 0.2 and 0.3.
 const RELEASES: [&str; 3] = ["c9ed305", "d682a4e8", "8b646838"];
@@ -19,6 +22,9 @@ const RELEASES: [&str; 3] = ["c9ed305", "d682a4e8", "8b646838"];
 /// The releases whose programs only the long check runs, and the others.
 const OLDER: &[&str] = RELEASES.split_at(1).0;
 const RECENT: &[&str] = RELEASES.split_at(1).1;
+
+/// The Unix time at which the stored pools are opened: 2027-01-01, before their certificates expire.
+const OPENING_TIME: i64 = 1_798_761_600;
 
 /// Exit code of `unpack-programs` for programs that are neither given nor cached.
 const NOT_FOUND: i32 = 3;
@@ -66,16 +72,17 @@ fn has_programs(release: &str) -> Result<bool> {
 /// Runs the scripts concurrently. Each has its own fixed loopback addresses, so it takes its releases in sequence.
 fn run_scripts<const N: usize>(programs: &Path, scripts: [(&str, &[&str]); N]) -> Result<()> {
     let placeholder = ::tests::preload::kvm_placeholder(programs)?;
-    let run = &|name: &str, release: &str| {
-        build::run(script(name).arg(programs).env("RELEASE", release).envs(placeholder.clone()))
-            .with_context(|| format!("RELEASE={release}"))
+    let clock = clock::wrong_by(OPENING_TIME - i64::try_from(UNIX_EPOCH.elapsed()?.as_secs())?, programs)?;
+    let job = |name: &str, release: &str| {
+        let mut command = script(name);
+        command.arg(programs).env("RELEASE", release).envs(placeholder.clone());
+        if name == "check" {
+            command.envs(clock.clone());
+        }
+        Job { name: format!("RELEASE={release} tests/released/{name}"), command }
     };
-    std::thread::scope(|scope| {
-        let threads = scripts.map(|(name, releases)| {
-            scope.spawn(move || releases.iter().try_for_each(|release| run(name, release)))
-        });
-        threads.into_iter().try_for_each(|thread| thread.join().expect("running a script does not panic"))
-    })
+    let lanes = scripts.map(|(name, releases)| releases.iter().map(|release| job(name, release)).collect());
+    together::run(lanes.into(), |name, output| print!("{name}\n{output}"))
 }
 
 fn script(name: &str) -> Command {
