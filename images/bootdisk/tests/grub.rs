@@ -373,7 +373,6 @@ fn by_grub(files: &Files) -> String {
     std::os::unix::fs::symlink(MODULES, folder.path().join("x86_64-emu")).unwrap();
     std::fs::write(folder.path().join("grub.cfg"), format!("{DRIVER}{}", files.menu)).unwrap();
     std::fs::write(folder.path().join("extra.cfg"), &files.extra).unwrap();
-    skip::require_tools("grub-emu");
     let mut command = Command::new("timeout");
     command.args(["20", "grub-emu", "-d"]).arg(folder.path()).stdin(Stdio::null());
     let output = command.output().expect("timeout is part of every Debian (coreutils)");
@@ -507,6 +506,7 @@ menuentry 'Rare' {
 fn rare_commands_do_what_they_do_in_grub() {
     let extra = "continue; c=lost\nc=lost\n".to_owned();
     let files = Files { menu: RARE.replace('\n', "\r\n"), extra };
+    skip::require_tools("grub-emu");
     let theirs = by_grub(&files);
     assert_eq!(theirs, "L/k0\nLextra.cfg\nLextra.cfg\nLext*\nLnone*\nLnone\nLkept\nLkept\nL120");
     assert_eq!(by_us(&files), theirs);

@@ -40,7 +40,8 @@ fn run(records: &Path) -> io::Result<u8> {
     let mut report = Report::default();
     for line in BufReader::new(output).split(b'\n') {
         let line = format!("{}\n", String::from_utf8_lossy(&line?));
-        io::stdout().write_all(report.line(&line, &Skipped::read(records)?).as_bytes())?;
+        let skipped = if line.contains("FAILED") { Skipped::read(records)? } else { Vec::new() };
+        io::stdout().write_all(report.line(&line, &skipped).as_bytes())?;
     }
     let status = waiter.join().expect("waiting doesn't panic")?;
     let ending = report.end(&Skipped::read(records)?);
