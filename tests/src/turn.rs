@@ -1,5 +1,5 @@
 //! Limits the number of concurrent test pools on this machine. Two cores can run one pool whose timing is measured, or
-//! two pools whose timing is not.
+//! three pools whose timing is not.
 
 use nix::fcntl::{Flock, FlockArg};
 use std::fs::File;
@@ -10,7 +10,8 @@ use std::time::Instant;
 /// Lock file shared by all test binaries and by chaos runs. A process holds the lock while it has a pool.
 const LOCK_FILE: &str = "/tmp/pool-tests.lock";
 
-/// Environment variable with the number of pools that may run at a time. The default is one for each core.
+/// Environment variable with the number of pools that may run at a time. Pools mostly wait, so the default is one more
+/// than the number of cores.
 pub const POOLS_VARIABLE: &str = "POOL_TESTS_POOLS";
 
 /// Environment variable that names a file to which each test appends a line `SECONDS NAME`. The time excludes the wait
@@ -23,7 +24,9 @@ const POOLS_DEFAULT_MAX: usize = 8;
 /// Maximum number of test pools that this process runs at the same time.
 static POOLS: LazyLock<usize> = LazyLock::new(|| match std::env::var(POOLS_VARIABLE) {
     Ok(text) => text.parse().ok().filter(|pools| *pools >= 2).expect("POOL_TESTS_POOLS is at least 2"),
-    Err(_) => std::thread::available_parallelism().map_or(2, |cores| cores.get().clamp(2, POOLS_DEFAULT_MAX)),
+    Err(_) => {
+        std::thread::available_parallelism().map_or(2, |cores| (cores.get() + 1).min(POOLS_DEFAULT_MAX))
+    }
 });
 
 static TURNS: Turns = Turns { held: Mutex::new(Held { pools: 0, machine: None }), given_up: Condvar::new() };

@@ -33,6 +33,9 @@ pub const PROBE_IMAGE: &str = "probe";
 /// Each iteration is expensive on an emulated CPU, and all tests share two cores.
 pub const PROBE_LIGHT: &str = "wss=1M rate=4M disk=1";
 
+/// Like [`PROBE_LIGHT`] without disk writes, for a guest that only has to run. Without a `rate`, it would occupy a core.
+pub const PROBE_IDLE: &str = "wss=1M,rate=4M";
+
 /// Like [`PROBE_LIGHT`], but busy-waiting, so that a running guest always accumulates visible CPU time, however fast
 /// the machine is.
 pub const PROBE_BUSY: &str = "wss=1M rate=16M disk=1 busy=1";

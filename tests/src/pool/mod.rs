@@ -77,7 +77,6 @@ pub struct PoolBuilder {
     injection: Injection,
     qemu: Option<Accelerator>,
     has_guest_files: bool,
-    has_sessions: bool,
     root: PathBuf,
     binaries: Option<Binaries>,
 }
@@ -250,7 +249,6 @@ impl Pool {
             injection: Injection::None,
             qemu: None,
             has_guest_files: false,
-            has_sessions: false,
             root: runs_dir(),
             binaries: None,
         }
@@ -435,8 +433,7 @@ impl Pool {
         if self.settings.injection == Injection::Faults {
             serve.arg("--fault-socket").arg(data_dir.join(FAULT_SOCKET));
         }
-        let setsid = self.settings.has_sessions.then_some("setsid".as_ref());
-        let words = setsid.into_iter().chain([serve.get_program()]).chain(serve.get_args());
+        let words = std::iter::once(serve.get_program()).chain(serve.get_args());
         self.hosts.push(Host {
             index,
             log_path: self.run.dir.join(format!("{name}.log")),

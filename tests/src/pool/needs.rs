@@ -1,4 +1,4 @@
-//! The demands of a test pool on the machine: prerequisites and CPU shares.
+//! The prerequisites of a test pool.
 
 use super::PoolBuilder;
 use anyhow::Result;
@@ -8,15 +8,6 @@ use skip::Need;
 const WITH_VMS: &str = "with_vms";
 
 impl PoolBuilder {
-    /// Starts each daemon in its own session, for a pool with many busy guests. The kernel's autogroups divide CPU time
-    /// among sessions, so all daemons together otherwise get the share of one VM. Ctrl-C doesn't reach such daemons;
-    /// the next run removes them.
-    #[must_use]
-    pub fn separate_sessions(mut self) -> Self {
-        self.has_sessions = true;
-        self
-    }
-
     /// Skips the calling test if this machine can't run the pool.
     pub(super) fn check_needs(&self) -> Result<()> {
         if std::env::current_exe()?.file_name().is_some_and(|name| name.to_string_lossy().contains(WITH_VMS))

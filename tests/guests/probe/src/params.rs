@@ -39,7 +39,7 @@ pub struct Params {
 }
 
 impl Params {
-    /// Parses the `key=value` words of the command line.
+    /// Parses the `key=value` words of the command line, which spaces or commas separate.
     pub fn parse(cmdline: &[u8]) -> Self {
         let mut params = Self {
             working_set: 16 << 20,
@@ -60,7 +60,7 @@ impl Params {
             load: 0,
             agent: 0,
         };
-        for word in cmdline.split(|&byte| byte == b' ') {
+        for word in cmdline.split(|&byte| byte == b' ' || byte == b',') {
             let Some(at) = word.iter().position(|&byte| byte == b'=') else { continue };
             let (key, value) = word.split_at(at);
             if key == b"peer" {

@@ -4,7 +4,7 @@
 use anyhow::Result;
 use std::fs;
 use tests::disks::SpareDisk;
-use tests::vms::VmSpec;
+use tests::vms::{PROBE_IDLE, VmSpec};
 use tests::wait::{PATIENCE, wait_for};
 use tests::{Pool, in_turn, pool::Timing};
 
@@ -46,7 +46,7 @@ fn a_vm_without_automatic_restart_is_named_before_and_after_its_host_fails() -> 
     pool.import_probe()?;
     pool.create_volume("logs-disk", "16MiB", 3)?;
     let disks = &["logs-disk"];
-    pool.create_vm(&VmSpec { name: "logs", memory: "64MiB", disks, cmdline: "wss=1M light=1", ha: "none" })?;
+    pool.create_vm(&VmSpec { name: "logs", memory: "64MiB", disks, cmdline: PROBE_IDLE, ha: "none" })?;
     let volumes = pool.poolctl(&["volume", "list"])?.ok()?.stdout;
     assert!(volumes.contains("vm logs (stopped)"), "{volumes}");
     let shown = pool.json(&["host", "show", "h2"])?;

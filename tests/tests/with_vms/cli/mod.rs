@@ -8,7 +8,7 @@ use anyhow::Result;
 use tests::{Pool, output::Output};
 
 /// Options for a small VM that boots the probe guest.
-const SMALL: &str = "--vcpus 1 --memory 64MiB --kernel probe --cmdline wss=1M";
+const SMALL: &str = "--vcpus 1 --memory 64MiB --kernel probe --cmdline wss=1M,rate=4M";
 
 /// Runs a command line, and checks its exit code.
 fn ends(pool: &Pool, code: i32, line: &str) -> Result<Output> {

@@ -6,7 +6,7 @@ use serde_json::Value;
 use std::fs::File;
 use std::process::Stdio;
 use std::time::Duration;
-use tests::vms::PROBE_LIGHT;
+use tests::vms::{PROBE_IDLE, PROBE_LIGHT};
 use tests::wait::wait_for;
 use tests::{Pool, Running, VmSpec, in_turn, pool::Timing};
 
@@ -55,7 +55,7 @@ fn tasks_and_watches_outlive_leaders_and_a_dead_host_is_vouched_for() -> Result<
     let third = pool.host_besides(&[first.name(), drained.name()])?;
     pool.start_probe("web", "64MiB", PROBE_LIGHT, Some(drained.name()))?;
     let disks: &[&str] = &[];
-    let pet = VmSpec { name: "pet", memory: "64MiB", disks, cmdline: "wss=4M", ha: "none" };
+    let pet = VmSpec { name: "pet", memory: "64MiB", disks, cmdline: PROBE_IDLE, ha: "none" };
     pool.create_vm(&pet)?;
     pool.start_vm("pet", Some(third.name()))?;
 
@@ -128,7 +128,7 @@ fn a_pool_is_recovered_from_a_backup_at_one_host_and_the_old_side_is_fenced() ->
     pool.start_probe("web", "64MiB", PROBE_LIGHT, Some("h3"))?;
     let last = pool.wait_probe("web", SOON, "writes", |now| now.acked >= 20)?;
     // Add a diskless VM. No volume epoch can fence it, so only its host can prevent it from running twice.
-    let (memory, cmdline) = ("64MiB", "wss=1M rate=16M");
+    let (memory, cmdline) = ("64MiB", PROBE_IDLE);
     pool.create_vm(&VmSpec { name: "bare", memory, disks: &[], cmdline, ha: "restart" })?;
     pool.start_vm("bare", Some("h3"))?;
     let before = pool.vm("web")?["epoch"].as_u64().context("an epoch")?;

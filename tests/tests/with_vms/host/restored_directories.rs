@@ -5,6 +5,7 @@ use anyhow::{Result, ensure};
 use std::path::PathBuf;
 use std::time::Duration;
 use tests::disks::copy_folder;
+use tests::vms::PROBE_IDLE;
 use tests::wait::wait_for;
 use tests::{Host, Pool, VmSpec, in_turn, pool::Timing};
 
@@ -114,7 +115,7 @@ fn a_host_that_was_only_cut_off_ends_its_vms_when_the_pool_was_recovered_without
     let _turn = in_turn();
     let pool = Pool::builder().hosts(2).timing(Timing::Fast).start()?;
     pool.import_probe()?;
-    let (memory, cmdline) = ("64MiB", "wss=1M rate=16M");
+    let (memory, cmdline) = ("64MiB", PROBE_IDLE);
     // The VM has no disk, so storage fencing can't stop it from running twice.
     pool.create_vm(&VmSpec { name: "bare", memory, disks: &[], cmdline, ha: "restart" })?;
     pool.start_vm("bare", Some("h1"))?;

@@ -23,7 +23,8 @@ fn import_template(pool: &Pool) -> Result<()> {
     pool.import_probe()?;
     let disk = pool.dir().join("base.raw");
     fs::File::create(&disk)?.set_len(16 * MIB)?;
-    let guest = ["--kernel", "probe", "--cmdline", "wss=1M agent=1", "--vcpus", "1", "--memory", "64MiB"];
+    let guest =
+        ["--kernel", "probe", "--cmdline", "wss=1M rate=4M agent=1", "--vcpus", "1", "--memory", "64MiB"];
     pool.json(
         &[&["template", "import", "base", &disk.to_string_lossy(), "--user", "ann"][..], &guest].concat(),
     )?;

@@ -37,8 +37,16 @@ fn nics_and_keys_follow_changes_clones_and_exports() -> Result<()> {
     pool.json(&["net", "create", "lan", "--bridge", "guest0", "--subnet", "10.7.0.0/24"])?;
     pool.json(&["net", "create", "back", "--nat", "10.77.0.0/24"])?;
     let disk = file(&pool, "base.raw", &vec![0; 16 << 20])?;
-    let guest =
-        ["--kernel", "probe", "--cmdline", "wss=1M net=1 agent=1", "--vcpus", "1", "--memory", "64MiB"];
+    let guest = [
+        "--kernel",
+        "probe",
+        "--cmdline",
+        "wss=1M rate=16M net=1 agent=1",
+        "--vcpus",
+        "1",
+        "--memory",
+        "64MiB",
+    ];
     pool.json(&[&["template", "import", "base", &disk, "--user", "ann"][..], &guest].concat())?;
     let user_data = file(&pool, "user.yaml", b"#cloud-config\nnetwork: {version: 2}\n")?;
     let create = ["vm", "create", "web", "--from", "base", "--ssh-key", OLD_KEY, "--user-data", &user_data];

@@ -3,6 +3,7 @@
 use anyhow::Result;
 use serde_json::json;
 use std::time::{Duration, Instant};
+use tests::vms::PROBE_IDLE;
 use tests::wait::wait_for;
 use tests::{Pool, VmSpec, in_turn, pool::Timing};
 
@@ -60,7 +61,7 @@ fn the_vm_of_higher_priority_comes_back_first_and_the_other_when_there_is_room()
     let pool = Pool::builder().hosts(2).timing(Timing::Fast).vm_memory_bytes(130 << 20).start()?;
     pool.import_probe()?;
     for (name, priority, host) in [("low", "1", "h2"), ("high", "200", "h2"), ("filler", "100", "h1")] {
-        create_with_priority(&pool, name, "wss=1M", priority)?;
+        create_with_priority(&pool, name, PROBE_IDLE, priority)?;
         pool.start_vm(name, Some(host))?;
     }
     let plan = pool.poolctl(&["ha", "plan", "--fail", "1", "-o", "json"])?.expect_code(4)?.json()?;
@@ -79,12 +80,7 @@ fn the_vm_of_higher_priority_comes_back_first_and_the_other_when_there_is_room()
 fn the_plan_for_two_dead_hosts_is_what_happens_when_they_die() -> Result<()> {
     let _turn = in_turn();
     // Give each host enough memory for two of the test's VMs.
-    let pool = Pool::builder()
-        .hosts(5)
-        .separate_sessions()
-        .timing(Timing::Fast)
-        .vm_memory_bytes(130 << 20)
-        .start()?;
+    let pool = Pool::builder().hosts(5).timing(Timing::Fast).vm_memory_bytes(130 << 20).start()?;
     pool.import_probe()?;
     for host in pool.hosts() {
         // Wait until every host has the kernel image: a VM can't restart if only failed hosts hold it.
@@ -96,14 +92,14 @@ fn the_plan_for_two_dead_hosts_is_what_happens_when_they_die() -> Result<()> {
     let vms =
         [("a1", "90", "h1"), ("a2", "10", "h1"), ("b1", "80", "h2"), ("b2", "70", "h2"), ("c", "60", "h3")];
     for (name, priority, host) in vms {
-        create_with_priority(&pool, name, "wss=1M", priority)?;
+        create_with_priority(&pool, name, PROBE_IDLE, priority)?;
         pool.start_vm(name, Some(host))?;
     }
     let plan = |code| pool.poolctl(&["ha", "plan", "--fail", "2", "-o", "json"])?.expect_code(code)?.json();
     let enough = plan(0)?;
     assert_eq!((&enough["unplaced"], &enough["worst"]), (&json!([]), &json!(["h1", "h2"])), "{enough}");
     for (name, priority, host) in [("d", "50", "h4"), ("e", "40", "h5")] {
-        create_with_priority(&pool, name, "wss=1M", priority)?;
+        create_with_priority(&pool, name, PROBE_IDLE, priority)?;
         pool.start_vm(name, Some(host))?;
     }
     let short = plan(4)?;

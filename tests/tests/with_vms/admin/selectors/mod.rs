@@ -8,6 +8,7 @@ use anyhow::{Context as _, Result, ensure};
 use client::Client;
 use serde_json::Value;
 use std::fs::File;
+use tests::vms::PROBE_IDLE;
 use tests::wait::PATIENCE;
 use tests::{Pool, in_turn, output, pool::Timing};
 
@@ -16,11 +17,11 @@ fn populate(pool: &Pool, team: &str) -> Result<String> {
     let image = pool.dir().join("image.raw");
     let script = format!(
         "volume create $-vm-disk --size 16MiB
-        vm create $-vm --vcpus 1 --memory 64MiB --kernel probe --cmdline wss=1M --disk $-vm-disk --label team=$
+        vm create $-vm --vcpus 1 --memory 64MiB --kernel probe --cmdline {PROBE_IDLE} --disk $-vm-disk --label team=$
         vm start $-vm --host h1
         vm migrate $-vm --to h2
-        template import $-template {} --kernel probe --memory 64MiB --label team=$
-        vm create $-cold --vcpus 1 --memory 64MiB --kernel probe --disk 1MiB --net lan --label team=$
+        template import $-template {} --kernel probe --cmdline {PROBE_IDLE} --memory 64MiB --label team=$
+        vm create $-cold --vcpus 1 --memory 64MiB --kernel probe --cmdline {PROBE_IDLE} --disk 1MiB --net lan --label team=$
         vm snapshot $-cold $-state
         group create $-group --rule together --vm $-vm --vm $-cold
         backup run $-cold
@@ -59,7 +60,7 @@ fn a_limited_role_reaches_only_its_own_objects_in_every_call() -> Result<()> {
     Folder::add(&pool)?;
     pool.run("net create lan --bridge absent0")?;
     pool.run(&format!(
-        "template import shared {} --kernel probe --memory 64MiB --label os=none",
+        "template import shared {} --kernel probe --cmdline {PROBE_IDLE} --memory 64MiB --label os=none",
         image.display()
     ))?;
     pool.run(&format!("user create ann --role operator --selector team=ours --out {}", config.display()))?;
