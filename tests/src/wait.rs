@@ -10,7 +10,7 @@ pub const PATIENCE: Duration = Duration::from_secs(120);
 /// Minimum and maximum polling interval, both short compared with every time bound that tests check. The interval grows
 /// with the time waited, because a poll often runs `poolctl` and competes with the awaited work for CPU time.
 const POLL_INTERVAL_MIN: Duration = Duration::from_millis(15);
-const POLL_INTERVAL_MAX: Duration = Duration::from_millis(75);
+const POLL_INTERVAL_MAX: Duration = Duration::from_millis(150);
 /// The polling interval is the time waited so far divided by this number.
 const POLL_INTERVAL_DIVISOR: u32 = 20;
 

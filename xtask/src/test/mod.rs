@@ -52,7 +52,6 @@ const SMOKE: &[&str] = &[
     "host::joining::",
     "host::witness::",
     "migration::live::a_leader_that_dies",
-    "migration::live::a_move_that_is_cancelled",
     "migration::live::a_target_that_dies_during",
     "migration::live::a_vm_of_two_vcpus",
     "migration::queue::",
