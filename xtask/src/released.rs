@@ -74,7 +74,9 @@ fn run_scripts<const N: usize>(programs: &Path, scripts: [(&str, &[&str]); N]) -
     let placeholder = ::tests::preload::kvm_placeholder(programs)?;
     let clock = clock::wrong_by(OPENING_TIME - i64::try_from(UNIX_EPOCH.elapsed()?.as_secs())?, programs)?;
     let job = |name: &str, release: &str| {
-        let mut command = script(name);
+        // The scheduler's autogroups divide CPU time among sessions, and each busy guest has its own.
+        let mut command = Command::new("setsid");
+        command.arg("--wait").arg(script(name).get_program());
         command.arg(programs).env("RELEASE", release).envs(placeholder.clone());
         if name == "check" {
             command.envs(clock.clone());
