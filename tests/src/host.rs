@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use crate::disks::{Disk, empty_folder};
 use crate::process::{ProcessId, VmProcess, vm_processes_below, volume_processes_below};
+use crate::running::spawn_in_session;
 
 /// Number of bytes from the end of a daemon's log that are included in errors.
 const LOG_TAIL_BYTES: usize = 4000;
@@ -134,16 +135,17 @@ impl Host {
             bail!("the daemon of {} runs already", self.name);
         }
         let log = File::options().create(true).append(true).open(&self.log_path)?;
-        let child = Command::new(program)
+        let mut command = Command::new(program);
+        command
             .args(self.serve.iter().skip(1))
             .env("no_proxy", "*")
             .env("POOLD_QEMU", "none")
             .envs(self.environment.iter().chain(environment).cloned())
             .stdin(Stdio::null())
             .stdout(log.try_clone()?)
-            .stderr(log)
-            .spawn()
-            .with_context(|| format!("start the daemon of {}", self.name))?;
+            .stderr(log);
+        let child =
+            spawn_in_session(command).with_context(|| format!("start the daemon of {}", self.name))?;
         *self.child() = Some(child);
         Ok(())
     }

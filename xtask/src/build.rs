@@ -1,11 +1,8 @@
 //! Builds the workspace's programs and tests with cargo.
 
 use ::tests::binaries::{ALL_PACKAGES, PROGRAMS, forget_this_package, workspace_dir};
+pub use ::tests::running::end_with_us;
 use anyhow::{Context, Result, bail};
-use nix::sys::prctl::set_pdeathsig;
-use nix::sys::signal::Signal;
-use std::io;
-use std::os::unix::process::CommandExt as _;
 use std::path::PathBuf;
 use std::process::Command;
 
@@ -134,45 +131,4 @@ pub fn load_program(profile: Profile) -> Result<PathBuf> {
 /// Sets the environment variable that tells the test harness in `command` that all programs are already built.
 pub fn prebuilt(command: &mut Command) -> &mut Command {
     command.env(::tests::binaries::PREBUILT, "1")
-}
-
-/// Makes the kernel kill the child when the calling thread exits, even if that thread dies from SIGKILL.
-pub fn end_with_us(command: &mut Command) {
-    let pid = std::process::id();
-    let prepare = move || {
-        set_pdeathsig(Signal::SIGKILL)?;
-        // The parent may have exited before the parent-death signal was set.
-        if nix::unistd::getppid().as_raw().unsigned_abs() == pid {
-            Ok(())
-        } else {
-            Err(io::ErrorKind::Other.into())
-        }
-    };
-    // SAFETY: two system calls and no allocation between fork and exec.
-    unsafe { command.pre_exec(prepare) };
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use std::time::{Duration, Instant};
-
-    #[test]
-    fn a_machine_ends_with_the_thread_that_runs_it() {
-        let starter = std::thread::spawn(|| {
-            let mut command = Command::new("sleep");
-            end_with_us(command.arg("1000"));
-            command.spawn().unwrap()
-        });
-        let mut child = starter.join().unwrap();
-        // The thread that spawned the child has exited, so the parent-death signal must now kill the child.
-        let deadline = Instant::now() + Duration::from_secs(10);
-        while child.try_wait().unwrap().is_none() {
-            if Instant::now() >= deadline {
-                child.kill().unwrap();
-                panic!("the process outlived the thread that started it");
-            }
-            std::thread::park_timeout(Duration::from_millis(5));
-        }
-    }
 }
