@@ -1,6 +1,6 @@
 //! Tests of live migration. Whatever fails during a migration, the VM runs on exactly one host.
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
 use serde_json::Value;
 use std::fs::File;
 use std::io::{self, Read as _};
@@ -14,6 +14,21 @@ use tests::{Host, Network, Pool, Traffic, alone, in_turn, pool::Timing};
 /// Returns the total number of VM processes in the pool.
 fn vm_processes(pool: &Pool) -> usize {
     pool.hosts().iter().map(|host| host.vm_processes().len()).sum()
+}
+
+/// Starts the VM `web` with an initrd of `noise_mib` random MiB, so that a bandwidth limit sets a minimum for the time
+/// of its migration. The probe's own pages compress to almost nothing.
+fn start_with_noise(pool: &Pool, memory: &str, noise_mib: u64, cmdline: &str, host: &str) -> Result<()> {
+    pool.import_probe()?;
+    let random = pool.dir().join("random");
+    io::copy(&mut File::open("/dev/urandom")?.take(noise_mib << 20), &mut File::create(&random)?)?;
+    pool.json(&["image", "import", "random", random.to_str().context("a path is text")?])?;
+    pool.create_volume("web-disk", "16MiB", 3)?;
+    let create = ["vm", "create", "web", "--vcpus", "1", "--memory", memory, "--disk", "web-disk"];
+    let boots = ["--kernel", PROBE_IMAGE, "--initrd", "random", "--cmdline", cmdline];
+    pool.json(&[&create[..], &boots[..]].concat())?;
+    pool.start_vm("web", Some(host))?;
+    pool.wait_probe("web", PATIENCE, "one pass over its memory", |now| now.pass >= 1).map(drop)
 }
 
 fn wait_one_process(pool: &Pool) -> Result<()> {
@@ -149,8 +164,7 @@ fn a_leader_that_dies_during_a_move_harms_neither_the_move_nor_the_vm() -> Resul
     let leader = pool.leader()?;
     let source = pool.host_besides(&[leader.name()])?.name();
     let target = pool.host_besides(&[leader.name(), source])?.name();
-    pool.start_probe("web", "128MiB", "wss=32M rate=20M disk=1", Some(source))?;
-    pool.wait_probe("web", PATIENCE, "one pass over its memory", |now| now.pass >= 1)?;
+    start_with_noise(&pool, "128MiB", 60, "wss=32M rate=20M disk=1", source)?;
     pool.json(&["vm", "migrate", "web", "--to", target, "--bandwidth", "20MiB", "--async"])?;
     wait_for(PATIENCE, "the move copies", || {
         Ok(pool.items(&["migration", "list"])?.iter().any(|record| record["phase"] == "copying"))
@@ -174,7 +188,7 @@ fn a_target_that_dies_during_a_move_leaves_the_vm_at_its_source() -> Result<()> 
     let pool = Pool::builder().timing(Timing::Fast).start()?;
     let target = pool.host_besides(&[pool.leader()?.name()])?;
     let source = pool.host_besides(&[target.name()])?;
-    pool.start_probe("web", "128MiB", PROBE_LIGHT, Some(source.name()))?;
+    start_with_noise(&pool, "128MiB", 8, PROBE_LIGHT, source.name())?;
     pool.json(&["vm", "migrate", "web", "--to", target.name(), "--bandwidth", "1MiB", "--async"])?;
     wait_for(PATIENCE, "the target has a process", || Ok(!target.vm_processes().is_empty()))?;
     target.kill9_host()?;
@@ -262,7 +276,7 @@ fn a_source_that_hangs_after_the_commit_never_runs_its_copy_again() -> Result<()
         if let Ok(now) = old.vcpu_time() {
             // The old VM process must not have run the guest. Allow a little CPU time for a vCPU thread that only wakes
             // to check.
-            ensure!(now < worked + Duration::from_millis(50), "it ran: {worked:?} → {now:?}");
+            assert!(now < worked + Duration::from_millis(50), "it ran: {worked:?} → {now:?}");
         }
         Ok(!old.process.alive())
     })?;
@@ -286,20 +300,9 @@ fn start_post_copy(pool: &Pool) -> Result<(&Host, &Host)> {
     let leader = pool.leader()?.name();
     let target = pool.host_besides(&[leader])?;
     let source = pool.host_besides(&[leader, target.name()])?;
-    pool.import_probe()?;
     // Give the guest an incompressible working set that it accesses in scattered order, so that prefetching can't
     // predict the next page.
-    let random = pool.dir().join("random");
-    let mut bytes = File::open("/dev/urandom")?.take(8 << 20);
-    io::copy(&mut bytes, &mut File::create(&random)?)?;
-    pool.json(&["image", "import", "random", random.to_str().context("a path is text")?])?;
-    pool.create_volume("data", "16MiB", 3)?;
-    let create = ["vm", "create", "web", "--vcpus", "1", "--memory", "64MiB", "--disk", "data"];
-    let cmdline = "wss=8M initrd=1 light=1 scatter=1 disk=1";
-    let boots = ["--kernel", PROBE_IMAGE, "--initrd", "random", "--cmdline", cmdline];
-    pool.json(&[&create[..], &boots[..]].concat())?;
-    pool.start_vm("web", Some(source.name()))?;
-    pool.wait_probe("web", PATIENCE, "one pass over its memory", |now| now.pass >= 1)?;
+    start_with_noise(pool, "64MiB", 8, "wss=8M initrd=1 light=1 scatter=1 disk=1", source.name())?;
     let how = ["--to", target.name(), "--policy", "post-copy", "--bandwidth", "3MiB", "--async"];
     pool.json(&[&["vm", "migrate", "web"][..], &how].concat())?;
     wait_for(PATIENCE, "it is at the target", || Ok(pool.vm_host("web")? == target.name()))?;
