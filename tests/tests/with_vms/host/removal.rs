@@ -40,7 +40,7 @@ fn a_host_is_removed_without_ever_having_fewer_copies() -> Result<()> {
         for volume in ["data", "web-disk"] {
             let shown = pool.json(&["volume", "show", volume])?;
             let count = shown["replicas"].as_array().map_or(0, Vec::len);
-            ensure!(count >= 3, "fewer copies: {shown}");
+            assert!(count >= 3, "fewer copies: {shown}");
             let replicas = shown["replicas"].as_array().into_iter().flatten();
             let share = |replica: &serde_json::Value| replica["sync"]["percent"].as_f64();
             told |= replicas.filter_map(share).any(|percent| percent > 0.0 && percent < 100.0);
