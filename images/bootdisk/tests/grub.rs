@@ -1,7 +1,7 @@
 //! Differential test of the menu interpreter against GRUB itself, which `grub-emu` runs as a process on a host
 //! directory. Menus are generated from seeds; `GRUB_SEED=17` runs and prints a single menu.
 //!
-//! `grub-emu` has no `linux` command. Script functions replace it and print their arguments word by word.
+//! Script functions replace `linux` and `initrd`, and print their arguments word by word.
 
 mod memory;
 
@@ -371,8 +371,11 @@ fn generate(seed: u64) -> Files {
 fn by_grub(files: &Files) -> String {
     let folder = tempfile::tempdir().unwrap();
     std::os::unix::fs::symlink(MODULES, folder.path().join("x86_64-emu")).unwrap();
-    std::fs::write(folder.path().join("grub.cfg"), format!("{DRIVER}{}", files.menu)).unwrap();
-    std::fs::write(folder.path().join("extra.cfg"), &files.extra).unwrap();
+    for (name, text) in [("grub.cfg", &format!("{DRIVER}{}", files.menu)), ("extra.cfg", &files.extra)] {
+        // Since 2.12, `grub-emu` has commands of these names, which take precedence over functions.
+        let text = text.replace("linux", "show_linux").replace("initrd", "show_initrd");
+        std::fs::write(folder.path().join(name), text).unwrap();
+    }
     let mut command = Command::new("timeout");
     command.args(["20", "grub-emu", "-d"]).arg(folder.path()).stdin(Stdio::null());
     let output = command.output().expect("timeout is part of every Debian (coreutils)");
