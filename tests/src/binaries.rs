@@ -130,7 +130,7 @@ pub fn forget_this_package(command: &mut Command) -> &mut Command {
     let about_us = std::env::vars_os().map(|(name, _)| name);
     for name in about_us.filter(|name| {
         let name = name.to_string_lossy();
-        name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_")
+        name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_") || name == "OUT_DIR"
     }) {
         command.env_remove(name);
     }
