@@ -112,15 +112,18 @@ impl HostReconciler<'_> {
     pub(super) fn sent(&self, migration: &Migration) -> Option<HostAction> {
         let id = migration.id;
         let process = self.process(migration.source_key()).filter(|process| process.is_live());
+        let arrived = self.state.vms.get(&migration.vm).is_some_and(Vm::is_reported_running);
         let Some(process) = process else {
             // The source process is gone, and the migration's statistics with it. Finish the migration without them
             // once the VM runs on the target.
-            let arrived = self.state.vms.get(&migration.vm).is_some_and(Vm::is_reported_running);
             return arrived.then(|| report(MigrationCommand::MigrationDone { migration: id, record: None }));
         };
         match &process.migration {
             Some(ObservedMigration::Source { migration: seen, phase, record, .. }) if *seen == id => {
+                let has_resumed = record.as_ref().is_some_and(|record| record.blackout_parts.resume > 0.0);
                 match phase {
+                    // The source has only stopped waiting for the target. Its memory is needed if that host is down.
+                    SourcePhase::Done if !arrived && !has_resumed => None,
                     SourcePhase::Done => {
                         let mut record = record.clone();
                         if let Some(record) = &mut record {

@@ -28,7 +28,10 @@ fn start_with_noise(pool: &Pool, memory: &str, noise_mib: u64, cmdline: &str, ho
     let boots = ["--kernel", PROBE_IMAGE, "--initrd", "random", "--cmdline", cmdline];
     pool.json(&[&create[..], &boots[..]].concat())?;
     pool.start_vm("web", Some(host))?;
-    pool.wait_probe("web", PATIENCE, "one pass over its memory", |now| now.pass >= 1).map(drop)
+    pool.wait_probe("web", PATIENCE, "a pass over its memory, and a write", |now| {
+        now.pass >= 1 && now.acked > 0
+    })
+    .map(drop)
 }
 
 fn wait_one_process(pool: &Pool) -> Result<()> {
@@ -204,12 +207,16 @@ fn a_target_that_dies_during_a_move_leaves_the_vm_at_its_source() -> Result<()> 
 
 /// Starts a migration, stops the target's daemon with SIGSTOP during pre-copy, and waits for the commit. Returns the
 /// stopped daemon.
+///
+/// The pool needs default timing: the commit must follow the eviction of the target's replica, and precede the verdict
+/// that the target is down.
 fn migrate_to_hung_target(pool: &Pool, target: &Host) -> Result<ProcessId> {
     let daemon = target.daemon().context("the target's daemon runs")?;
     let mut source = test_clients::machine::connect(&pool.vm_process("web")?)?;
-    pool.json(&["vm", "migrate", "web", "--to", target.name(), "--bandwidth", "12MiB", "--async"])?;
-    // Ask the source process directly: pre-copy lasts only a second, and on a busy machine the pool may not answer in
-    // that time.
+    // With another policy, the source would give up if its pause had to wait for the eviction.
+    let how = ["--bandwidth", "8MiB", "--policy", "must-finish", "--async"];
+    pool.json(&[&["vm", "migrate", "web", "--to", target.name()], &how[..]].concat())?;
+    // Ask the source process directly: on a busy machine, the pool may not answer during pre-copy.
     wait_for(PATIENCE, "the move copies", || {
         Ok(source.status()?.migration.is_some_and(|migration| migration.phase == "copying"))
     })?;
@@ -224,11 +231,10 @@ fn migrate_to_hung_target(pool: &Pool, target: &Host) -> Result<ProcessId> {
 #[test]
 fn a_target_that_dies_between_the_commit_and_the_first_instruction_gives_the_vm_back() -> Result<()> {
     let _turn = in_turn();
-    let pool = Pool::builder().timing(Timing::Fast).start()?;
+    let pool = Pool::builder().timing(Timing::Default).start()?;
     let target = pool.host_besides(&[pool.leader()?.name()])?;
     let source = pool.host_besides(&[target.name()])?;
-    pool.start_probe("web", "64MiB", "wss=8M rate=4M disk=1", Some(source.name()))?;
-    pool.wait_probe("web", PATIENCE, "writes", |now| now.acked >= 10)?;
+    start_with_noise(&pool, "96MiB", 24, "wss=2M rate=4M disk=1", source.name())?;
     let (process, before) = (pool.vm_process("web")?, pool.probe("web")?);
     migrate_to_hung_target(&pool, target)?;
     target.kill9_host()?;
@@ -253,12 +259,11 @@ fn a_target_that_dies_between_the_commit_and_the_first_instruction_gives_the_vm_
 #[test]
 fn a_source_that_hangs_after_the_commit_never_runs_its_copy_again() -> Result<()> {
     let _turn = in_turn();
-    let pool = Pool::builder().timing(Timing::Fast).start()?;
+    let pool = Pool::builder().timing(Timing::Default).start()?;
     let leader = pool.leader()?.name();
     let target = pool.host_besides(&[leader])?;
     let source = pool.host_besides(&[leader, target.name()])?;
-    pool.start_probe("web", "64MiB", "wss=8M rate=4M disk=1 busy=1", Some(source.name()))?;
-    pool.wait_probe("web", PATIENCE, "writes", |now| now.acked >= 10)?;
+    start_with_noise(&pool, "96MiB", 24, "wss=2M rate=4M disk=1 busy=1", source.name())?;
     let (old, before) = (pool.vm_process("web")?, pool.probe("web")?);
     let daemon = migrate_to_hung_target(&pool, target)?;
     source.stop_all()?;

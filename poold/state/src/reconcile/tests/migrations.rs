@@ -216,6 +216,7 @@ fn after_the_commit_the_target_activates_and_the_source_waits_for_the_end() {
     let committed = [HostAction::ReportCommitted { migration: step.id }];
     assert_eq!(step.at_source(step.sends(SourcePhase::CommitProposed)), committed);
     assert_eq!(step.at_source(step.sends(SourcePhase::Committed)), []);
+    assert_eq!(step.at_source(step.sends(SourcePhase::Done)), [], "the target may never run the VM");
 
     let resumed = step.receives(TargetPhase::Resumed);
     let epoch = step.pool.epoch(step.vm);
