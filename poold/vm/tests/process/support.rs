@@ -258,7 +258,7 @@ impl Host {
     /// Starts the real `poold-vm` as a volume process.
     pub async fn spawn_volume(&self, name: &str) -> VmProcess {
         let directory = self.path(name);
-        std::fs::create_dir(&directory).unwrap();
+        std::fs::create_dir_all(&directory).unwrap();
         let mut command = Command::new(program());
         command.arg("--dir").arg(&directory).arg("--volume");
         VmProcess::begin(command, &directory).await
@@ -273,7 +273,7 @@ impl Host {
     pub fn command(&self, name: &str) -> (Command, PathBuf) {
         skip::require(skip::Need::Kvm);
         let directory = self.root.path().join(name);
-        std::fs::create_dir(&directory).unwrap();
+        std::fs::create_dir_all(&directory).unwrap();
         std::fs::copy(probe(), directory.join("kernel")).unwrap();
         let mut command = Command::new(program());
         command.arg("--dir").arg(&directory).arg("--replica-dir").arg(self.replica_dir());
