@@ -12,7 +12,7 @@ use ::tests::binaries::workspace_dir;
 use ::tests::clock;
 use ::tests::skip::{self, Need};
 use anyhow::{Context as _, Result, bail};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::UNIX_EPOCH;
 
@@ -55,13 +55,14 @@ pub fn run_older(programs: &Path) -> Result<()> {
         }
     }
     for release in &releases {
-        build::run(script("unpack-programs").args(["--build", release]))?;
+        build::run(Command::new(script("unpack-programs")).args(["--build", release]))?;
     }
     run_scripts(programs, [("mixed", &releases), ("interface", &releases)])
 }
 
 fn has_programs(release: &str) -> Result<bool> {
-    let status = script("unpack-programs").arg(release).status().context("start unpack-programs")?;
+    let status =
+        Command::new(script("unpack-programs")).arg(release).status().context("start unpack-programs")?;
     match status.code() {
         Some(0) => Ok(true),
         Some(NOT_FOUND) => Ok(false),
@@ -76,7 +77,7 @@ fn run_scripts<const N: usize>(programs: &Path, scripts: [(&str, &[&str]); N]) -
     let job = |name: &str, release: &str| {
         // The scheduler's autogroups divide CPU time among sessions, and each busy guest has its own.
         let mut command = Command::new("setsid");
-        command.arg("--wait").arg(script(name).get_program());
+        command.arg("--wait").arg(script(name));
         command.arg(programs).env("RELEASE", release).envs(placeholder.clone());
         if name == "check" {
             command.envs(clock.clone());
@@ -87,6 +88,6 @@ fn run_scripts<const N: usize>(programs: &Path, scripts: [(&str, &[&str]); N]) -
     together::run(lanes.into(), |name, output| print!("{name}\n{output}"))
 }
 
-fn script(name: &str) -> Command {
-    Command::new(workspace_dir().join("tests/released").join(name))
+fn script(name: &str) -> PathBuf {
+    workspace_dir().join("tests/released").join(name)
 }

@@ -10,9 +10,9 @@ use tests::{Pool, VmSpec, in_turn, pool::Timing};
 /// Timeout that covers a host failure, the backoff of three restarts and several boots, on two busy cores.
 const SOON: Duration = Duration::from_secs(120);
 
-fn create_with_priority(pool: &Pool, name: &str, cmdline: &str, priority: &str) -> Result<()> {
+fn create_with_priority(pool: &Pool, name: &str, priority: &str) -> Result<()> {
     let arguments = ["vm", "create", name, "--vcpus", "1", "--memory", "64MiB", "--kernel", "probe"];
-    pool.json(&[&arguments[..], &["--cmdline", cmdline, "--ha-priority", priority]].concat())?;
+    pool.json(&[&arguments[..], &["--cmdline", PROBE_IDLE, "--ha-priority", priority]].concat())?;
     Ok(())
 }
 
@@ -61,7 +61,7 @@ fn the_vm_of_higher_priority_comes_back_first_and_the_other_when_there_is_room()
     let pool = Pool::builder().hosts(2).timing(Timing::Fast).vm_memory_bytes(130 << 20).start()?;
     pool.import_probe()?;
     for (name, priority, host) in [("low", "1", "h2"), ("high", "200", "h2"), ("filler", "100", "h1")] {
-        create_with_priority(&pool, name, PROBE_IDLE, priority)?;
+        create_with_priority(&pool, name, priority)?;
         pool.start_vm(name, Some(host))?;
     }
     let plan = pool.poolctl(&["ha", "plan", "--fail", "1", "-o", "json"])?.expect_code(4)?.json()?;
@@ -92,14 +92,14 @@ fn the_plan_for_two_dead_hosts_is_what_happens_when_they_die() -> Result<()> {
     let vms =
         [("a1", "90", "h1"), ("a2", "10", "h1"), ("b1", "80", "h2"), ("b2", "70", "h2"), ("c", "60", "h3")];
     for (name, priority, host) in vms {
-        create_with_priority(&pool, name, PROBE_IDLE, priority)?;
+        create_with_priority(&pool, name, priority)?;
         pool.start_vm(name, Some(host))?;
     }
     let plan = |code| pool.poolctl(&["ha", "plan", "--fail", "2", "-o", "json"])?.expect_code(code)?.json();
     let enough = plan(0)?;
     assert_eq!((&enough["unplaced"], &enough["worst"]), (&json!([]), &json!(["h1", "h2"])), "{enough}");
     for (name, priority, host) in [("d", "50", "h4"), ("e", "40", "h5")] {
-        create_with_priority(&pool, name, PROBE_IDLE, priority)?;
+        create_with_priority(&pool, name, priority)?;
         pool.start_vm(name, Some(host))?;
     }
     let short = plan(4)?;

@@ -26,7 +26,7 @@ fn settle(pool: &Pool, volume: &str, replicas: usize, process: &VmProcess) -> Re
         let shown = pool.json(&["volume", "show", volume])?;
         let found = shown["replicas"].as_array().context("replicas")?;
         let settled = found.len() == replicas && found.iter().all(|replica| replica["state"] == "in-sync");
-        ensure!(!settled || shown["pending"] == "", "{shown}");
+        assert!(!settled || shown["pending"] == "", "{shown}");
         Ok(settled)
     })?;
     Ok(longest)
