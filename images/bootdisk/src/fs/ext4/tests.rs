@@ -111,6 +111,7 @@ fn write_journal(image: &Path, checksums: &[&str], is_torn: bool) {
 
 #[test]
 fn journals_with_all_kinds_of_checksums_are_replayed() {
+    skip::require_tools("mke2fs debugfs");
     // Run the cases in parallel, since they mostly wait for disk I/O.
     std::thread::scope(|scope| {
         for (name, features) in MADE.iter().filter(|(name, _)| *name != "ext2") {
