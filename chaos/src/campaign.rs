@@ -110,7 +110,7 @@ const SERVING: &str = "serving host=";
 pub fn run(config: &Config) -> Result<Report> {
     let vms: Vec<String> = (1..=config.vms).map(|number| format!("probe{number}")).collect();
     run_watched(config, |pool, recorder| {
-        let has_people = config.course != FaultMix::Machines;
+        let has_people = matches!(config.course, FaultMix::Mixed | FaultMix::People { .. });
         let people = has_people.then(|| People::new(pool, recorder, &vms)).transpose()?;
         start_vms(config, pool, recorder, &vms)?;
         recorder.add(Seen::Part { part: Part::Faults });

@@ -101,6 +101,7 @@ impl Tail<'_> {
         let mut machine = None;
         let mut console = Console::default();
         let mut last = HashMap::new();
+        let mut was_fenced = None;
         let mut family = BTreeSet::new();
         while self.process.process.alive() && !self.collector.stop.load(Ordering::Relaxed) {
             family.extend(self.process.process.family());
@@ -113,7 +114,7 @@ impl Tail<'_> {
             if let Some(connected) = machine.as_mut() {
                 // Ignore read errors and keep polling while the VM process is alive: it doesn't answer while it is
                 // frozen by a fault.
-                self.read(connected, &mut console, &mut last).ok();
+                self.read(connected, &mut console, &mut last, &mut was_fenced).ok();
             }
             ticks.recv_timeout(SCAN_EVERY).ok();
         }
@@ -148,6 +149,7 @@ impl Tail<'_> {
         machine: &mut Machine,
         console: &mut Console,
         last: &mut HashMap<u64, (u64, u64, bool, u64)>,
+        was_fenced: &mut Option<bool>,
     ) -> anyhow::Result<()> {
         let piece = machine.console(console.next_offset)?;
         for (offset, line) in console.feed(piece.offset, &piece.data) {
@@ -155,7 +157,12 @@ impl Tail<'_> {
                 self.collector.recorder.add(Seen::Guest { copy: self.copy.clone(), offset, line });
             }
         }
-        for volume in machine.status()?.volumes {
+        let status = machine.status()?;
+        let is_fenced = status.state == "fenced";
+        if was_fenced.replace(is_fenced) != Some(is_fenced) {
+            self.collector.recorder.add(Seen::Lease { copy: self.copy.clone(), is_fenced });
+        }
+        for volume in status.volumes {
             let active = matches!(volume.state.as_str(), "active" | "stalled");
             let now = (volume.epoch, volume.isr_version, active, volume.acknowledged_seq);
             if last.insert(volume.volume_id, now) == Some(now) {

@@ -60,6 +60,22 @@ impl Child {
     }
 }
 
+/// A fault of one host that [`Fault::Gray`] injects.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Gray {
+    /// The host hangs while its kernel accepts connections, and is then reset without closing them.
+    HangAndReset,
+    /// The file system of its data directory is frozen.
+    FreezeDisk,
+    /// Its packets wait in a queue for about a second.
+    FillQueue,
+    /// A firewall drops the packets to its TCP port.
+    ClosePort,
+    /// All hosts lose power, and the others boot at once.
+    Blackout,
+}
+
 /// A fault to inject into a pool. `away_ms` is its duration in milliseconds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "kind", rename_all = "kebab-case")]
@@ -120,6 +136,10 @@ pub enum Fault {
     FlipBits { victim: Victim, bits: u64 },
     /// Kills the daemon and flips bits in its persisted pool state before restarting it.
     FlipKept { victim: Victim, kept: Kept, bits: u64, away_ms: u64 },
+    /// A gray failure, or an outage that ends unevenly.
+    Gray { gray: Gray, victim: Victim, away_ms: u64 },
+    /// Isolates all hosts for `away_ms`. They then return `apart_ms` apart, in a random order seeded by `order`.
+    RebootSwitch { order: u64, apart_ms: u64, away_ms: u64 },
     /// An operator makes a mistake and recovers from it; `nth` selects the variant.
     Mistake { mistake: Mistake, nth: u64 },
 }
@@ -167,6 +187,12 @@ impl Fault {
             Self::FlipBits { .. } => "flip bits",
             Self::FlipKept { kept: Kept::Log, .. } => "flip bits of log",
             Self::FlipKept { kept: Kept::Snapshot, .. } => "flip bits of snapshot",
+            Self::Gray { gray: Gray::HangAndReset, .. } => "hang and reset",
+            Self::Gray { gray: Gray::FreezeDisk, .. } => "freeze disk",
+            Self::Gray { gray: Gray::FillQueue, .. } => "fill queue",
+            Self::Gray { gray: Gray::ClosePort, .. } => "close port",
+            Self::Gray { gray: Gray::Blackout, .. } => "blackout",
+            Self::RebootSwitch { .. } => "reboot switch",
             Self::Mistake { mistake, .. } => mistake.name(),
         }
     }
@@ -199,6 +225,8 @@ impl Fault {
             | Self::DelayCalls { away_ms, .. }
             | Self::RepeatCalls { away_ms, .. }
             | Self::Squeeze { away_ms, .. }
+            | Self::Gray { away_ms, .. }
+            | Self::RebootSwitch { away_ms, .. }
             | Self::FlipKept { away_ms, .. } => away_ms,
         }
     }

@@ -49,6 +49,9 @@ struct Arguments {
     /// Replaces a quarter of the injected faults with operator mistakes.
     #[arg(long)]
     people: bool,
+    /// Injects only gray faults, with default timing.
+    #[arg(long, conflicts_with_all = ["people", "timing"])]
+    gray: bool,
     /// Number of hosts in the pool.
     #[arg(long, default_value_t = 3)]
     hosts: usize,
@@ -236,13 +239,17 @@ fn config_of(seed: u64, duration: Duration, dir: PathBuf, arguments: &Arguments)
     Config {
         seed,
         duration,
-        course: if arguments.people { FaultMix::Mixed } else { FaultMix::Machines },
+        course: match (arguments.people, arguments.gray) {
+            (true, _) => FaultMix::Mixed,
+            (_, true) => FaultMix::Gray,
+            _ => FaultMix::Machines,
+        },
         hosts: arguments.hosts,
         spares: if arguments.people { people::SPARES } else { 0 },
         vms: arguments.vms,
         q35_vms: arguments.q35_vms.min(arguments.vms),
         ha: "restart".to_owned(),
-        timing: arguments.timing.timing(),
+        timing: if arguments.gray { Profile::Default } else { arguments.timing }.timing(),
         dir,
     }
 }

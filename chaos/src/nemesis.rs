@@ -8,14 +8,15 @@ use std::io::ErrorKind;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
+use tests::cuts::QueueFiller;
 use tests::process::Signal;
 use tests::wait::wait_for;
 use tests::{Host, Pool, ProcessId};
 
-use crate::disk_faults;
-use crate::fault::{Child, DiskPart, Fault, Kept, Victim};
+use crate::fault::{Child, DiskPart, Fault, Gray, Kept, Victim};
 use crate::observation::{Recorder, Seen};
 use crate::pressure::{self, Squeezed};
+use crate::{disk_faults, pace};
 
 /// The messages that a daemon logs when the disk of its block store or its Raft log fails.
 const DISK_FAILED: [&str; 2] = ["the block store has failed", "the Raft log can't be made durable"];
@@ -62,6 +63,17 @@ enum Undo {
     LiftLimit(usize),
     LiftFilter(String),
     HealDisk(usize),
+    Reset(usize),
+    Thaw(usize),
+    EmptyQueue {
+        host: usize,
+        _filler: QueueFiller,
+    },
+    /// Lifts each host's filter in this order.
+    ReturnPorts {
+        filters: Vec<(usize, String)>,
+        apart: Duration,
+    },
     /// Clears a fault inside a host's daemon, if it is still active, by sending this fault injection command.
     Inject(usize, &'static str),
     Release {
@@ -95,6 +107,13 @@ pub fn strike(pool: &Pool, vms: &[String], fault: Fault, announce: impl FnOnce(&
             announce("all hosts");
             cold_stop(pool, order, Host::cut_power)?
         }
+        Fault::RebootSwitch { order, apart_ms, .. } => {
+            announce("all hosts");
+            let mut filters: Vec<_> = (0..pool.hosts().len()).map(|host| (host, filter_name())).collect();
+            filters.shuffle(&mut StdRng::seed_from_u64(order));
+            filters.iter().try_for_each(|(host, name)| pool.unplug(*host, name))?;
+            Undo::ReturnPorts { filters, apart: Duration::from_millis(apart_ms) }
+        }
         Fault::CutHalves { side, .. } => {
             let all = 0..pool.hosts().len();
             let (one, other): (Vec<usize>, Vec<usize>) = all.partition(|host| side >> host & 1 == 1);
@@ -121,6 +140,7 @@ pub fn strike(pool: &Pool, vms: &[String], fault: Fault, announce: impl FnOnce(&
         | Fault::RepeatCalls { victim, .. }
         | Fault::Squeeze { victim, .. }
         | Fault::FlipKept { victim, .. }
+        | Fault::Gray { victim, .. }
         | Fault::FlipBits { victim, .. } => {
             let host = find(pool, vms, victim)?;
             check_victim(pool, host, fault)?;
@@ -245,6 +265,7 @@ fn strike_host(pool: &Pool, host: &Host, fault: Fault) -> Result<Undo> {
         Fault::Squeeze { mebibytes, .. } => {
             Undo::Release { host: index, squeezed: pressure::squeeze(host, mebibytes)? }
         }
+        Fault::Gray { gray, .. } => strike_gray(pool, host, gray)?,
         Fault::FailDisk { .. }
         | Fault::SlowSyncs { .. }
         | Fault::ShiftClock { .. }
@@ -257,7 +278,30 @@ fn strike_host(pool: &Pool, host: &Host, fault: Fault) -> Result<Undo> {
         | Fault::ColdBoot { .. }
         | Fault::CutAllPower { .. }
         | Fault::Mistake { .. }
+        | Fault::RebootSwitch { .. }
         | Fault::CutHalves { .. } => unreachable!("strikes no single host"),
+    })
+}
+
+fn strike_gray(pool: &Pool, host: &Host, gray: Gray) -> Result<Undo> {
+    let index = host.index();
+    Ok(match gray {
+        Gray::HangAndReset => host.stop_all().map(|()| Undo::Reset(index))?,
+        Gray::FreezeDisk => host.set_frozen(true).map(|()| Undo::Thaw(index))?,
+        Gray::FillQueue => Undo::EmptyQueue { host: index, _filler: pool.fill_queue(index)? },
+        Gray::ClosePort => {
+            let name = filter_name();
+            pool.close_port(index, &name)?;
+            Undo::LiftFilter(name)
+        }
+        Gray::Blackout => {
+            // No host may notice that another one has lost power.
+            pool.hosts().iter().try_for_each(Host::stop_all)?;
+            pool.hosts().iter().try_for_each(Host::cut_power)?;
+            let mut others = pool.hosts().iter().filter(|other| other.index() != index && other.is_member());
+            others.try_for_each(Host::start_daemon)?;
+            Undo::StartDaemons(vec![index])
+        }
     })
 }
 
@@ -341,7 +385,24 @@ pub fn undo(pool: &Pool, recorder: &Recorder, struck: &ActiveFault) -> Result<()
             std::fs::remove_file(ballast).with_context(|| format!("remove {}", ballast.display()))?;
             start(*host)
         }
-        Undo::LiftLimit(index) => pool.limit_link(*index, None),
+        Undo::Reset(index) => {
+            let name = filter_name();
+            pool.unplug(*index, &name)?;
+            pool.host(*index).cut_power()?;
+            pool.lift_filter(&name)?;
+            start(*index)
+        }
+        Undo::Thaw(index) => pool.host(*index).set_frozen(false),
+        Undo::ReturnPorts { filters, apart } => {
+            filters.iter().enumerate().try_for_each(|(position, (host, name))| {
+                // The first port is useless without the second.
+                pace::pause(if position < 2 { Duration::ZERO } else { *apart });
+                pool.lift_filter(name)?;
+                recorder.add(Seen::PortReturned { host: pool.host(*host).name().to_owned() });
+                Ok(())
+            })
+        }
+        Undo::LiftLimit(index) | Undo::EmptyQueue { host: index, .. } => pool.limit_link(*index, None),
         Undo::LiftFilter(name) => pool.lift_filter(name),
         Undo::HealDisk(index) => {
             end_injection(pool.host(*index), "disk clear");

@@ -37,6 +37,10 @@ pub enum Seen {
     FaultBegins { number: usize, fault: Fault, struck: String },
     /// A fault was undone, for example by restarting the daemon or restoring the network.
     FaultEnds { number: usize },
+    /// A host's port of the rebooted switch works again.
+    PortReturned { host: String },
+    /// A VM instance was first seen, was paused because its lease had ended, or resumed.
+    Lease { copy: CopyId, is_fenced: bool },
     /// A scan of the hosts' processes found an instance of a VM. `vcpu_ns` is the guest's total CPU time, read between
     /// `from_ms` and the time of this observation.
     Copy { copy: CopyId, from_ms: u64, vcpu_ns: u64 },

@@ -6,7 +6,7 @@ use rand::seq::{IndexedRandom as _, SliceRandom as _};
 use rand::{Rng, SeedableRng};
 use serde::{Deserialize, Serialize};
 
-pub use crate::fault::{Child, DiskPart, Fault, Kept, Victim};
+pub use crate::fault::{Child, DiskPart, Fault, Gray, Kept, Victim};
 use crate::mistake::Mistake;
 
 /// Probability that two faults are injected at the same time.
@@ -14,6 +14,9 @@ const TWO_AT_ONCE: f64 = 0.2;
 
 /// Percentage of faults that hit a child process of a q35 VM, if the pool has one.
 const CHILD_FAULTS_PERCENT: u32 = 20;
+
+/// Percentage of machine faults that are drawn from the gray ones.
+const GRAY_PERCENT: u32 = 15;
 
 /// Percentage of faults that are operator mistakes in a mixed campaign.
 const MISTAKES_PERCENT: u32 = 25;
@@ -26,6 +29,8 @@ const MISTAKE_GAP_MS: u64 = 300;
 pub enum FaultMix {
     /// Failures of machines, disks and networks.
     Machines,
+    /// Only gray faults, each kind in turn.
+    Gray,
     /// Inject both infrastructure failures and operator mistakes.
     Mixed,
     /// Inject only operator mistakes, each `times` times.
@@ -38,6 +43,7 @@ impl FaultMix {
     pub fn steps(&self, seed: u64, scale: Scale) -> Box<dyn Iterator<Item = Step>> {
         match self {
             Self::Machines => Box::new(Plan::new(seed, scale)),
+            Self::Gray => Box::new(Plan { gray_percent: 100, ..Plan::new(seed, scale) }),
             Self::Mixed => Box::new(Plan::new(seed, scale).with_people()),
             Self::People { mistakes, times } => Box::new(only(mistakes, seed, *times).into_iter()),
         }
@@ -91,13 +97,22 @@ pub struct Plan {
     scale: Scale,
     /// Number of operator mistakes generated so far; `None` if this plan doesn't generate mistakes.
     mistakes: Option<u64>,
+    gray_percent: u32,
+    /// The gray faults that are left of the current round.
+    gray: Vec<Fault>,
 }
 
 impl Plan {
     /// Creates the plan for a seed, with machine failures only.
     #[must_use]
     pub fn new(seed: u64, scale: Scale) -> Self {
-        Self { random: StdRng::seed_from_u64(seed), scale, mistakes: None }
+        Self {
+            random: StdRng::seed_from_u64(seed),
+            scale,
+            mistakes: None,
+            gray_percent: GRAY_PERCENT,
+            gray: Vec::new(),
+        }
     }
 
     /// Mixes simulated operator mistakes into the fault plan.
@@ -185,6 +200,50 @@ impl Plan {
         }
     }
 
+    /// Returns the next gray fault. Each lasts long enough to violate the availability rule.
+    fn gray_fault(&mut self) -> Option<Fault> {
+        if self.gray.is_empty() {
+            let Scale { lost_ms, hosts, disk, .. } = self.scale;
+            let victims: [Victim; 9] = std::array::from_fn(|_| {
+                if self.random.random_bool(0.6) { Victim::Leader } else { self.victim() }
+            });
+            let away_ms = self.random.random_range(lost_ms * 4 / 3..=lost_ms * 2);
+            let gray = |gray, victim, away_ms| Fault::Gray { gray, victim, away_ms };
+            let apart_ms = self.random.random_range(0..=lost_ms * 2 / 3) / (hosts.max(3) as u64 - 2);
+            let outage_ms = self.random.random_range(lost_ms * 4 / 3..=lost_ms * 6);
+            self.gray = vec![
+                Fault::SlowSyncs {
+                    victim: victims[0],
+                    delay_ms: self.random.random_range(1_000..5_000),
+                    away_ms,
+                },
+                Fault::SlowSyncs {
+                    victim: victims[1],
+                    delay_ms: self.random.random_range(5_000..=60_000),
+                    away_ms,
+                },
+                gray(Gray::FillQueue, victims[2], away_ms),
+                gray(Gray::ClosePort, victims[3], away_ms),
+                Fault::CutOneWay { victim: victims[4], to: self.host(), away_ms },
+                Fault::CutTraffic {
+                    victim: victims[5],
+                    traffic: Traffic::Storage,
+                    away_ms: lost_ms * 10 / 3,
+                },
+                Fault::RebootSwitch { order: self.random.random(), apart_ms, away_ms: outage_ms },
+            ];
+            if disk == DiskKind::Volatile {
+                self.gray.extend([
+                    gray(Gray::HangAndReset, victims[6], lost_ms * 3 / 5),
+                    gray(Gray::FreezeDisk, victims[7], away_ms),
+                    gray(Gray::Blackout, victims[8], lost_ms * 13 / 3),
+                ]);
+            }
+            self.gray.shuffle(&mut self.random);
+        }
+        self.gray.pop()
+    }
+
     fn fault_of_network(&mut self, victim: Victim, away_ms: u64) -> Fault {
         let traffic = [Traffic::Control, Traffic::Storage, Traffic::Migration];
         match self.random.random_range(0..9) {
@@ -244,6 +303,11 @@ impl Iterator for Plan {
             return Some(Step { gap_ms, settle: false, fault, also: None });
         }
         let settle = self.random.random_bool(0.6);
+        // A gray fault comes alone: with a frozen disk, the injection of a second fault would hang.
+        if self.random.random_ratio(self.gray_percent, 100) {
+            let gap_ms = gap_ms / 3 + lost * 2 / 3;
+            return Some(Step { gap_ms, settle, fault: self.gray_fault()?, also: None });
+        }
         let fault = self.fault();
         let also = self.random.random_bool(TWO_AT_ONCE).then(|| self.fault());
         Some(Step { gap_ms, settle, fault, also })
@@ -276,8 +340,8 @@ mod tests {
         let alone = kinds(&FaultMix::People { mistakes: Mistake::ALL.to_vec(), times: 10 }, usize::MAX);
         assert_eq!(alone, Mistake::ALL.map(|mistake| (mistake.name(), 10)).into());
         let mixed = kinds(&FaultMix::Mixed, 5_000);
-        assert_eq!(mixed.len(), 29 + Mistake::ALL.len(), "{mixed:?}");
-        assert_eq!(kinds(&FaultMix::Machines, 5_000).len(), 29);
+        assert_eq!(mixed.len(), 35 + Mistake::ALL.len(), "{mixed:?}");
+        assert_eq!(kinds(&FaultMix::Machines, 5_000).len(), 35);
     }
 
     #[test]
@@ -296,7 +360,7 @@ mod tests {
         let kinds: BTreeSet<&str> = steps.iter().map(|step| step.fault.kind()).collect();
         // Expect every kind of fault except bit flips. Only fixed scenarios inject those, because in a random plan a
         // second fault could remove the intact replicas.
-        assert_eq!(kinds.len(), 29, "{kinds:?}");
+        assert_eq!(kinds.len(), 35, "{kinds:?}");
         let aways: Vec<u64> = steps.iter().map(|step| step.fault.away_ms()).filter(|&ms| ms > 0).collect();
         assert!(aways.iter().any(|&ms| ms < SCALE.lost_ms / 3) && aways.iter().any(|&ms| ms > SCALE.lost_ms));
         assert!(steps.iter().any(|step| step.also.is_some()));

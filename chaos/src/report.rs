@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 
 use crate::checkers::i6_bounded_recovery::{outages, recovery_times};
+use crate::checkers::i10_availability::{Effect, effects};
 use crate::checkers::{Violation, check_all};
 use crate::observation::{Observation, Seen};
 
@@ -14,7 +15,7 @@ const CLASSES_MS: [u64; 8] = [500, 1000, 2000, 4000, 8000, 16_000, 20_000, 40_00
 const SHOWN_MAX: usize = 10;
 
 /// The liveness invariants, which require progress in bounded time.
-const LIVENESS: [&str; 2] = ["I5", "I6"];
+const LIVENESS: [&str; 3] = ["I5", "I6", "I10"];
 
 /// The verdict of a run, ordered from worst to best.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
@@ -61,6 +62,8 @@ pub struct Report {
     pub recovery_ms: Vec<u64>,
     /// Longest outage of a VM while no fault was active, in milliseconds.
     pub undisturbed_outage_ms_max: u64,
+    /// What each kind of fault did to guests.
+    pub effects: BTreeMap<String, Effect>,
     /// Number of recorded calls of the racing API clients.
     pub calls: usize,
     /// Number of block reads and writes that the NBD clients made on the exported volume.
@@ -104,6 +107,7 @@ impl Report {
                 .map(|outage| outage.undisturbed_ms)
                 .max()
                 .unwrap_or(0),
+            effects: effects(observations),
             calls: 0,
             block_calls: 0,
             model_reads: 0,
@@ -152,6 +156,10 @@ impl Report {
         line(format_args!("recoveries {}", self.recovery_ms.len()));
         for (class, count) in histogram(&self.recovery_ms) {
             line(format_args!("  {class:>12}  {count:>4}  {}", "#".repeat(count)));
+        }
+        line(format_args!("{:<32}  longest write stall  pauses  restarts", "fault"));
+        for (fault, Effect { stall_ms_max, pauses, restarts }) in &self.effects {
+            line(format_args!("{fault:<32}  {stall_ms_max:>16} ms  {pauses:>6}  {restarts:>8}"));
         }
         for crash in &self.crashes {
             line(format_args!("CRASH {crash}"));

@@ -128,6 +128,14 @@ impl Disk {
         wait_until(UNUSED_DEADLINE, &what, || Ok(Some(umount2(&self.dir, MntFlags::empty())?)))?;
         self.attach()
     }
+
+    /// Blocks all writes to a volatile disk, or lets them continue.
+    pub(crate) fn set_frozen(&self, is_frozen: bool) -> Result<()> {
+        self.check_power()?;
+        // Without the mount, this would freeze the machine's own file system.
+        tool(Command::new("mountpoint").arg(&self.dir))?;
+        tool(Command::new("fsfreeze").arg(if is_frozen { "--freeze" } else { "--unfreeze" }).arg(&self.dir))
+    }
 }
 
 /// An additional disk that a test can mount, unmount and swap as an operator would. Its contents survive unmounting.

@@ -286,6 +286,14 @@ impl Host {
         disk.cut_power()
     }
 
+    /// Freezes or thaws the file system of the host's data directory.
+    ///
+    /// # Errors
+    /// Fails if the host has no volatile disk.
+    pub fn set_frozen(&self, is_frozen: bool) -> Result<()> {
+        self.disk.as_ref().context("the host has no disk of its own")?.set_frozen(is_frozen)
+    }
+
     /// Sends SIGSTOP to the VM processes and the daemon, simulating a hung host.
     ///
     /// # Errors

@@ -79,6 +79,7 @@ pub fn collect_after(mut alive: impl Read, owner: ProcessId, root: &Path) {
 
 /// Kills all processes that refer to `dir`, then removes the run's mounts, namespaces and files.
 pub fn remove_run(dir: &Path) {
+    thaw_below(dir);
     // Kill daemons before VM processes, since a live daemon would restart them. Do it twice, to catch a process that
     // was just starting.
     for _ in 0..2 {
@@ -114,6 +115,15 @@ pub(crate) fn unmount_below(dir: &Path) {
         if path.starts_with(dir) {
             nix::mount::umount2(path, nix::mount::MntFlags::MNT_DETACH).ok();
         }
+    }
+}
+
+/// Thaws the volatile disks below `dir`. A process that writes to a frozen one can't be killed.
+pub(crate) fn thaw_below(dir: &Path) {
+    let mounts = fs::read_to_string("/proc/self/mounts").unwrap_or_default();
+    let points = mounts.lines().filter_map(|line| line.strip_prefix("/dev/loop")?.split(' ').nth(1));
+    for point in points.filter(|point| Path::new(point).parent() == Some(dir)) {
+        std::process::Command::new("fsfreeze").args(["--unfreeze", point]).output().ok();
     }
 }
 

@@ -23,7 +23,7 @@ pub mod clock;
 pub mod console;
 pub mod containers;
 pub mod contents;
-mod cuts;
+pub mod cuts;
 pub mod debian;
 pub mod disks;
 mod ethernet;

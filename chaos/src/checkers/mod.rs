@@ -1,6 +1,7 @@
 //! The invariants of a pool, one file each, as pure functions over observations.
 
 pub mod blocks;
+pub mod i10_availability;
 pub mod i1_single_copy;
 pub mod i2_epoch_fence;
 pub mod i3_linearizable;
@@ -10,6 +11,7 @@ pub mod i6_bounded_recovery;
 pub mod i7_no_leaks;
 pub mod i8_refusals;
 pub mod i9_model;
+pub mod interruptions;
 pub mod register;
 mod streams;
 
@@ -20,7 +22,7 @@ use crate::observation::Observation;
 /// A violation of an invariant.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Violation {
-    /// The violated invariant, `I1` to `I9`.
+    /// The violated invariant, `I1` to `I10`.
     pub invariant: String,
     /// Time of the observation, in milliseconds since the start of the run.
     pub at_ms: u64,
@@ -38,7 +40,7 @@ impl Violation {
 pub type Checker = fn(&[Observation]) -> Vec<Violation>;
 
 /// All invariant checkers that run on a timeline.
-pub const ALL: [Checker; 10] = [
+pub const ALL: [Checker; 11] = [
     blocks::check,
     i1_single_copy::check,
     i2_epoch_fence::check,
@@ -49,6 +51,7 @@ pub const ALL: [Checker; 10] = [
     i7_no_leaks::check,
     i8_refusals::check,
     i9_model::check,
+    i10_availability::check,
 ];
 
 /// Runs every checker and returns the violations in chronological order.

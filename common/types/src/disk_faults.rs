@@ -62,9 +62,12 @@ impl DiskFaults {
     pub fn around_sync(&self, sync: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
         self.check(DiskOperation::Sync)?;
         sync()?;
-        match self.sync_delay_ms.load(Ordering::SeqCst) {
-            0 => {}
-            ms => std::thread::sleep(Duration::from_millis(ms)),
+        // Sleep in steps, so that clearing the fault also ends a long delay.
+        let mut slept_ms = 0;
+        while let step_ms @ 1.. = self.sync_delay_ms.load(Ordering::SeqCst).saturating_sub(slept_ms).min(100)
+        {
+            std::thread::sleep(Duration::from_millis(step_ms));
+            slept_ms += step_ms;
         }
         Ok(())
     }

@@ -581,6 +581,7 @@ impl Drop for Pool {
             Some(test) => self.save_logs(test),
             None => {}
         }
+        leftovers::thaw_below(&self.run.dir);
         for host in &self.hosts {
             host.kill9_daemon().ok();
         }

@@ -1,0 +1,270 @@
+//! I10: one sick host or switch does not stop healthy guests.
+//!
+//! | situation | limit |
+//! |---|---|
+//! | at most one other host or one link is faulty, and two healthy replicas are in sync | no pause or restart; writes stall for 10 s |
+//! | a switch reboots | no restart; a guest resumes 5 s after its host is back in a quorum |
+//! | the guest's host loses its storage link | it writes again after 45 s |
+//! | a host stays off after a blackout | it writes again after 60 s |
+//!
+//! A migrating guest counts as being on both hosts. The rule needs default timing: with fast timing, an election
+//! outlasts a lease.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use ::tests::Traffic;
+use serde::Serialize;
+
+use super::Violation;
+use super::interruptions::{self, Interruption};
+use crate::fault::{Fault, Gray};
+use crate::observation::{Observation, Seen};
+
+const DEFAULT_LOST_MS: u64 = 15_000;
+const STALL_MS_MAX: u64 = 10_000;
+const RESUME_MS_MAX: u64 = 5_000;
+const STORAGE_CUT_MS_MAX: u64 = 45_000;
+const BLACKOUT_MS_MAX: u64 = 60_000;
+
+/// Time after the end of a fault until its host counts as healthy again.
+const RECOVERY_MS: u64 = 10_000;
+
+/// An injected fault, and the time in which it counts.
+#[derive(Debug, Clone, Copy)]
+struct Injected<'a> {
+    fault: Fault,
+    struck: &'a str,
+    from_ms: u64,
+    to_ms: u64,
+}
+
+/// The part of the pool that a fault makes unhealthy.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Scope<'a> {
+    Vm(&'a str),
+    /// The link that was cut at this time. Both of its hosts still reach a majority.
+    Link(u64),
+    Host(&'a str),
+    Pool,
+}
+
+impl<'a> Injected<'a> {
+    fn scope(self) -> Scope<'a> {
+        let mut words = self.struck.split(' ');
+        match (self.fault, words.next(), words.next()) {
+            (Fault::Mistake { .. } | Fault::Gray { gray: Gray::Blackout, .. }, ..) => Scope::Pool,
+            (Fault::CutOneWay { .. } | Fault::CutPair { .. }, ..) => Scope::Link(self.from_ms),
+            (_, Some("host"), Some(name)) => Scope::Host(name),
+            (_, Some("vm"), Some(name)) => Scope::Vm(name),
+            _ => Scope::Pool,
+        }
+    }
+}
+
+/// Returns the faults that count during an interruption.
+fn faults_during<'a>(observations: &'a [Observation], gap: &Interruption<'_>) -> Vec<Injected<'a>> {
+    let mut all = BTreeMap::new();
+    for Observation { at_ms, seen } in observations {
+        match seen {
+            Seen::FaultBegins { number, fault, struck } => {
+                all.insert(number, Injected { fault: *fault, struck, from_ms: *at_ms, to_ms: u64::MAX });
+            }
+            Seen::FaultEnds { number } => {
+                _ = all.entry(number).and_modify(|it| it.to_ms = at_ms + RECOVERY_MS)
+            }
+            _ => {}
+        }
+    }
+    // A fault that begins when a stall is already too long does not excuse it.
+    let end_ms = gap.to_ms.min(gap.from_ms + STALL_MS_MAX);
+    all.into_values().filter(|it| it.from_ms <= end_ms && it.to_ms >= gap.from_ms).collect()
+}
+
+/// Reports the interruptions that exceed their limit.
+#[must_use]
+pub fn check(observations: &[Observation]) -> Vec<Violation> {
+    let hosts = observations.iter().find_map(|it| match it.seen {
+        Seen::Started { hosts: hosts @ 3.., lost_ms: DEFAULT_LOST_MS.., .. } => Some(hosts),
+        _ => None,
+    });
+    // A campaign on an external pool does not see the VM processes.
+    let sees_leases = observations.iter().any(|it| matches!(it.seen, Seen::Lease { .. }));
+    let Some(hosts) = hosts.filter(|_| sees_leases) else { return Vec::new() };
+    let violation = |gap: Interruption<'_>| {
+        let faults = faults_during(observations, &gap);
+        let harm = excess(observations, hosts, &gap, &faults)?;
+        let causes: Vec<_> = faults.iter().map(|it| format!("{}: {}", it.fault.kind(), it.struck)).collect();
+        let text = format!("vm-{} on {} {harm}; faults: {causes:?}", gap.copy.vm, gap.copy.host);
+        Some(Violation::new("I10", gap.from_ms, text))
+    };
+    interruptions::find(observations).into_iter().filter_map(violation).collect()
+}
+
+/// Describes how an interruption exceeds its limit, if it does.
+fn excess(
+    observations: &[Observation],
+    hosts: usize,
+    gap: &Interruption<'_>,
+    faults: &[Injected<'_>],
+) -> Option<String> {
+    let name = observations.iter().find_map(|it| match &it.seen {
+        Seen::Watched { vm, name } if *vm == gap.copy.vm => Some(name.as_str()),
+        _ => None,
+    })?;
+    let stall =
+        |max_ms| (gap.stall_ms() > max_ms).then(|| format!("completed no write for {} ms", gap.stall_ms()));
+    let restart = gap.was_restarted.then(|| "was restarted".to_owned());
+    let is_hit = is_on_sick_host(gap, faults);
+    match faults {
+        [Injected { fault: Fault::RebootSwitch { .. }, from_ms, .. }] => {
+            return restart.or_else(|| {
+                let late_ms = gap.paused_until_ms?.checked_sub(back_in_quorum_ms(
+                    observations,
+                    hosts,
+                    gap,
+                    *from_ms,
+                )?)?;
+                (late_ms > RESUME_MS_MAX).then(|| format!("resumed {late_ms} ms after its host was back"))
+            });
+        }
+        [Injected { fault: Fault::Gray { gray: Gray::Blackout, .. }, .. }] => return stall(BLACKOUT_MS_MAX),
+        [Injected { fault: Fault::CutTraffic { traffic: Traffic::Storage, .. }, .. }] if is_hit => {
+            return stall(STORAGE_CUT_MS_MAX);
+        }
+        _ => {}
+    }
+    let matters = |scope: &Scope<'_>| !matches!(scope, Scope::Vm(other) if *other != name);
+    let sick: BTreeSet<Scope<'_>> = faults.iter().map(|it| it.scope()).filter(matters).collect();
+    let is_tolerable = sick.len() <= 1 && sick.iter().all(|it| matches!(it, Scope::Link(_) | Scope::Host(_)));
+    let disk = format!("{name}-disk");
+    // Take the in-sync set from before the fault, so that evicting healthy replicas is no excuse.
+    let before_ms = faults.first().map_or(gap.from_ms, |it| it.from_ms);
+    let healthy =
+        observations.iter().rev().filter(|it| it.at_ms <= before_ms).find_map(|it| match &it.seen {
+            Seen::InSync { volume, hosts, .. } if *volume == disk => {
+                Some(hosts.iter().filter(|host| !sick.contains(&Scope::Host(host))).count())
+            }
+            _ => None,
+        });
+    if is_hit || !is_tolerable || healthy.is_some_and(|count| count < 2) {
+        return None;
+    }
+    restart.or_else(|| gap.paused_until_ms.map(|_| "was paused".to_owned())).or_else(|| stall(STALL_MS_MAX))
+}
+
+fn is_on_sick_host(gap: &Interruption<'_>, faults: &[Injected<'_>]) -> bool {
+    faults.iter().any(|it| matches!(it.scope(), Scope::Host(host) if gap.hosts.contains(host)))
+}
+
+/// Returns when the ports of a majority and of the guest's hosts had returned.
+fn back_in_quorum_ms(
+    observations: &[Observation],
+    hosts: usize,
+    gap: &Interruption<'_>,
+    from_ms: u64,
+) -> Option<u64> {
+    let mut back = BTreeSet::new();
+    observations.iter().filter(|it| it.at_ms >= from_ms).find_map(|it| {
+        let Seen::PortReturned { host } = &it.seen else { return None };
+        back.insert(host.as_str());
+        (back.len() > hosts / 2 && gap.hosts.is_subset(&back)).then_some(it.at_ms)
+    })
+}
+
+/// What one kind of fault did to guests.
+#[derive(Debug, Clone, Copy, Default, Serialize)]
+pub struct Effect {
+    pub stall_ms_max: u64,
+    pub pauses: usize,
+    pub restarts: usize,
+}
+
+/// Returns the effect of each kind of fault that came alone, separately for the guests of its own host.
+#[must_use]
+pub fn effects(observations: &[Observation]) -> BTreeMap<String, Effect> {
+    let mut all = BTreeMap::<_, Effect>::new();
+    for gap in interruptions::find(observations) {
+        let [only] = faults_during(observations, &gap)[..] else { continue };
+        let place = if is_on_sick_host(&gap, &[only]) { ", own host" } else { "" };
+        let effect = all.entry(format!("{}{place}", only.fault.kind())).or_default();
+        effect.stall_ms_max = effect.stall_ms_max.max(gap.stall_ms());
+        effect.pauses += usize::from(gap.paused_until_ms.is_some());
+        effect.restarts += usize::from(gap.was_restarted);
+    }
+    all
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::examples::{acked, at, boot, copy, guest};
+    use super::*;
+    use crate::fault::Victim;
+
+    const HANG: Fault = Fault::StopHost { victim: Victim::Leader, away_ms: 0 };
+
+    /// Checks a guest on h1 that completes no write from second 1 on for `stall_ms`.
+    fn found(faults: &[(Fault, &str)], stall_ms: u64, more: &[Observation]) -> String {
+        let own = copy(1, "h1");
+        let mut seen = vec![
+            at(0, Seen::Started { seed: 1, hosts: 3, lost_ms: DEFAULT_LOST_MS }),
+            at(0, Seen::Watched { vm: 1, name: "a".to_owned() }),
+            lease(0, false),
+            guest(1_000, &own, 1, acked(1)),
+            guest(1_000 + stall_ms, &own, 3, acked(2)),
+        ];
+        for (number, &(fault, struck)) in faults.iter().enumerate() {
+            seen.push(at(1_100, Seen::FaultBegins { number, fault, struck: struck.to_owned() }));
+        }
+        seen.extend_from_slice(more);
+        seen.sort_by_key(|it| it.at_ms);
+        check(&seen).into_iter().map(|it| it.text).collect()
+    }
+
+    fn lease(at_ms: u64, is_fenced: bool) -> Observation {
+        at(at_ms, Seen::Lease { copy: copy(1, "h1"), is_fenced })
+    }
+
+    fn reboot() -> [Observation; 1] {
+        [guest(2_000, &copy(1, "h1"), 2, boot(1))]
+    }
+
+    #[test]
+    fn a_healthy_guest_may_only_stall_for_ten_seconds() {
+        let other = [(HANG, "host h2")];
+        assert_eq!(found(&other, 10_000, &[]), "");
+        assert!(found(&other, 10_001, &[]).contains("no write for 10001 ms"));
+        assert!(found(&other, 400, &[lease(1_200, true)]).contains("was paused"));
+        assert!(found(&[], 3_000, &reboot()).contains("was restarted"));
+        let link = Fault::CutOneWay { victim: Victim::Leader, to: 1, away_ms: 0 };
+        assert!(found(&[(link, "host h1")], 3_000, &reboot()).contains("was restarted"));
+    }
+
+    #[test]
+    fn a_guest_is_exempt_on_a_sick_host_or_without_a_healthy_majority() {
+        assert_eq!(found(&[(HANG, "host h1")], 30_000, &reboot()), "");
+        assert_eq!(found(&[(HANG, "host h2"), (HANG, "host h3")], 30_000, &[]), "");
+    }
+
+    #[test]
+    fn a_switch_reboot_may_only_pause_a_guest_until_its_host_is_back() {
+        let switch = [(Fault::RebootSwitch { order: 0, apart_ms: 0, away_ms: 0 }, "all hosts")];
+        let port = |at_ms, host: &str| at(at_ms, Seen::PortReturned { host: host.to_owned() });
+        let resumed =
+            |at_ms| [lease(11_000, true), port(20_000, "h1"), port(30_000, "h2"), lease(at_ms, false)];
+        assert_eq!(found(&switch, 40_000, &resumed(35_000)), "");
+        assert!(found(&switch, 40_000, &resumed(35_001)).contains("resumed 5001 ms"));
+        assert!(found(&switch, 40_000, &reboot()).contains("was restarted"));
+    }
+
+    #[test]
+    fn a_storage_cut_and_a_blackout_have_their_own_limits() {
+        let (victim, away_ms) = (Victim::Leader, 0);
+        for (fault, max_ms) in [
+            (Fault::CutTraffic { victim, traffic: Traffic::Storage, away_ms }, 45_000),
+            (Fault::Gray { gray: Gray::Blackout, victim, away_ms }, 60_000),
+        ] {
+            assert_eq!(found(&[(fault, "host h1")], max_ms, &reboot()), "");
+            assert_ne!(found(&[(fault, "host h1")], max_ms + 1, &reboot()), "");
+        }
+    }
+}

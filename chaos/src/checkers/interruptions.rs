@@ -1,0 +1,83 @@
+//! What the guests of a run suffered: the times in which none of their writes completed.
+
+use std::collections::BTreeSet;
+
+use super::streams;
+use crate::observation::{CopyId, GuestLine, Observation, Part, Seen};
+
+/// Shortest stall that counts as an interruption without a pause or restart.
+const STALL_MS_MIN: u64 = 1_500;
+
+/// The time between two completed writes of a guest.
+#[derive(Debug, Clone)]
+pub struct Interruption<'a> {
+    /// The instance that completed the write before.
+    pub copy: &'a CopyId,
+    pub from_ms: u64,
+    pub to_ms: u64,
+    /// If the instance lost its lease, the time at which the guest ran again.
+    pub paused_until_ms: Option<u64>,
+    pub was_restarted: bool,
+    /// The hosts of the instance and of its migration targets.
+    pub hosts: BTreeSet<&'a str>,
+}
+
+impl Interruption<'_> {
+    #[must_use]
+    pub fn stall_ms(&self) -> u64 {
+        self.to_ms - self.from_ms
+    }
+}
+
+/// Returns the interruptions up to the end of the faults.
+#[must_use]
+pub fn find(observations: &[Observation]) -> Vec<Interruption<'_>> {
+    let healing = observations.iter().position(|it| it.seen == Seen::Part { part: Part::Healing });
+    let observations = &observations[..healing.map_or(observations.len(), |at| at + 1)];
+    let end_ms = observations.last().map_or(0, |last| last.at_ms);
+    let mut found = Vec::new();
+    for copies in streams::by_vm(observations).into_values() {
+        let (mut last, mut highest, mut booted) = (None, 0, None);
+        for line in copies.iter().flatten() {
+            match line.line {
+                GuestLine::Boot { .. } => booted = Some(line.copy),
+                GuestLine::Acked { counter, .. } if *counter > highest => {
+                    let booted = booted.take();
+                    found.extend(last.and_then(|last| between(observations, last, line.at_ms, booted)));
+                    (last, highest) = (Some((line.copy, line.at_ms)), *counter);
+                }
+                _ => {}
+            }
+        }
+        found.extend(last.and_then(|last| between(observations, last, end_ms, booted)));
+    }
+    found
+}
+
+fn between<'a>(
+    observations: &'a [Observation],
+    (copy, from_ms): (&'a CopyId, u64),
+    to_ms: u64,
+    booted: Option<&CopyId>,
+) -> Option<Interruption<'a>> {
+    let (to_ms, hosts) = (to_ms.max(from_ms), BTreeSet::from([copy.host.as_str()]));
+    let mut found =
+        Interruption { copy, from_ms, to_ms, paused_until_ms: None, was_restarted: booted.is_some(), hosts };
+    let later = &observations[observations.partition_point(|it| it.at_ms < from_ms)..];
+    for Observation { at_ms, seen } in later.iter().take_while(|it| it.at_ms <= to_ms) {
+        match seen {
+            Seen::Lease { copy: own, is_fenced: true } if own == copy => found.paused_until_ms = Some(to_ms),
+            Seen::Lease { copy: own, is_fenced: false } if own == copy => {
+                found.paused_until_ms = found.paused_until_ms.and(Some(*at_ms));
+            }
+            Seen::Copy { copy: next, .. }
+                if next.vm == copy.vm && next.epoch > copy.epoch && Some(next) != booted =>
+            {
+                found.hosts.insert(&next.host);
+            }
+            _ => {}
+        }
+    }
+    (found.was_restarted || found.paused_until_ms.is_some() || found.stall_ms() >= STALL_MS_MIN)
+        .then_some(found)
+}
