@@ -95,7 +95,7 @@ impl Connector {
 
     fn endpoint(&self, address: SocketAddr) -> Result<Endpoint, tonic::transport::Error> {
         Ok(Endpoint::from_shared(format!("https://{address}"))?
-            .tls_config(self.tls.clone())?
+            .tls_config(self.tls.clone().timeout(CONNECT_LIMIT))?
             .connect_timeout(CONNECT_LIMIT)
             .http2_keep_alive_interval(KEEP_ALIVE_INTERVAL)
             .keep_alive_timeout(KEEP_ALIVE_LIMIT))

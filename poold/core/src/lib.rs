@@ -23,6 +23,7 @@ pub mod convert;
 pub mod faults;
 pub mod hardware;
 pub mod identity;
+mod log_thread;
 pub mod logs;
 pub mod mtu;
 mod new_host;

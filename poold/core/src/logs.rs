@@ -7,11 +7,11 @@
 //! ```
 //! There is deliberately no further rotation; the journal keeps the longer history.
 
+use crate::log_thread::LogThread;
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, Read as _, Seek as _, SeekFrom, Write};
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
 use tracing::{Level, level_filters::LevelFilter};
 use tracing_subscriber::filter::Targets;
 use tracing_subscriber::fmt::MakeWriter;
@@ -84,7 +84,8 @@ pub fn read_filter(text: &str) -> Result<Targets, String> {
 /// Destination of the daemon's log lines. Clones share it.
 #[derive(Clone)]
 pub struct LogWriter {
-    file: Option<Arc<Mutex<LogFile>>>,
+    /// The threads for the file and for standard error. Without them, lines go straight to standard error.
+    threads: Option<[LogThread; 2]>,
 }
 
 struct LogFile {
@@ -98,15 +99,20 @@ impl LogWriter {
     /// Creates a writer that logs only to standard error.
     #[must_use]
     pub fn stderr() -> Self {
-        Self { file: None }
+        Self { threads: None }
     }
 
     /// Creates a writer that also logs to a file in the data directory. Falls back to standard error alone if the file
     /// can't be opened.
     #[must_use]
     pub fn at(data: &Path) -> Self {
-        match LogFile::open(data, FILE_BYTES_MAX) {
-            Ok(file) => Self { file: Some(Arc::new(Mutex::new(file))) },
+        // Ignore write errors: on a full disk, the daemon must keep running.
+        let start = |mut file: LogFile| {
+            let file = LogThread::start(move |line| drop(file.write(line)))?;
+            Ok([file, LogThread::start(|line| drop(io::stderr().write_all(line)))?])
+        };
+        match LogFile::open(data, FILE_BYTES_MAX).and_then(start) {
+            Ok(threads) => Self { threads: Some(threads) },
             Err(error) => {
                 eprintln!("poold: the log in {} can't be written: {error}", data.display());
                 Self::stderr()
@@ -142,12 +148,10 @@ pub struct Line(LogWriter);
 
 impl Write for Line {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
-        if let Some(file) = &self.0.file {
-            // Ignore log file errors: on a full disk, the daemon must keep running and still write the line to standard
-            // error.
-            let _ = file.lock().unwrap_or_else(PoisonError::into_inner).write(line);
+        match &self.0.threads {
+            Some(threads) => threads.iter().for_each(|thread| thread.write(line)),
+            None => io::stderr().write_all(line)?,
         }
-        io::stderr().write_all(line)?;
         Ok(line.len())
     }
 

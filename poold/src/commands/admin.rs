@@ -95,7 +95,10 @@ pub(super) fn channel(config: &HostConfig, identity: &HostIdentity) -> Result<Ch
         .identity(Identity::from_pem(&identity.cert_pem, &identity.key_pem))
         .domain_name(host_domain(config.host()));
     let endpoint = Endpoint::from_shared(format!("https://{}", config.listen)).and_then(|endpoint| {
-        endpoint.connect_timeout(CONNECT_TIMEOUT).timeout(ANSWER_TIMEOUT).tls_config(tls)
+        endpoint
+            .connect_timeout(CONNECT_TIMEOUT)
+            .timeout(ANSWER_TIMEOUT)
+            .tls_config(tls.timeout(CONNECT_TIMEOUT))
     });
     Ok(endpoint.map_err(|error| Failure::failed(chain(&error)))?.connect_lazy())
 }

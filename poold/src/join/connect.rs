@@ -86,7 +86,10 @@ async fn connect_to(
     };
     let endpoint = Endpoint::from_shared(format!("https://{address}"))
         .and_then(|endpoint| {
-            endpoint.connect_timeout(CONNECT_TIMEOUT).timeout(ANSWER_TIMEOUT).tls_config(tls)
+            endpoint
+                .connect_timeout(CONNECT_TIMEOUT)
+                .timeout(ANSWER_TIMEOUT)
+                .tls_config(tls.timeout(CONNECT_TIMEOUT))
         })
         .map_err(unreachable)?;
     endpoint.connect().await.map_err(unreachable)

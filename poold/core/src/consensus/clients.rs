@@ -10,7 +10,9 @@
 //! response on it. Raft and leases therefore never share a connection with data that a client reads, and no two clients
 //! share one.
 
+use super::relay::{self, CONNECT_TIMEOUT};
 use crate::identity::{HostIdentity, SharedIdentity, end_of_pem};
+use hyper_util::rt::TokioIo;
 use pool_state::PoolState;
 use proto::HostId;
 use proto::limits::{CHECK_MESSAGE_BYTES_MAX, GRPC_MESSAGE_BYTES_MAX};
@@ -21,6 +23,7 @@ use proto::v1::host_system_service_client::HostSystemServiceClient;
 use proto::v1::lease_service_client::LeaseServiceClient;
 use proto::v1::raft_service_client::RaftServiceClient;
 use proto::v1::start_service_client::StartServiceClient;
+use rand::seq::IteratorRandom as _;
 use std::collections::{HashMap, HashSet};
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -29,8 +32,12 @@ use tokio::sync::watch;
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity};
 use tonic::{Code, Status};
 
-/// Connect timeout: long enough for a loaded host, and short enough that a dead one causes little delay.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+/// Timeout for the TLS handshake, which tonic's connect timeout does not cover. The kernel of a hung host accepts
+/// connections, and a reset does not close them.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Number of other hosts through which one connection attempt tries to relay.
+const RELAYS_MAX: usize = 2;
 
 /// HTTP/2 keepalive interval and timeout, which detect a host that has vanished.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(2);
@@ -70,6 +77,7 @@ struct CachedChannel {
 }
 
 struct Shared {
+    me: HostId,
     identity: SharedIdentity,
     state: watch::Receiver<Arc<PoolState>>,
     channels: Mutex<HashMap<(HostId, Purpose), CachedChannel>>,
@@ -89,9 +97,9 @@ impl HostClients {
     /// Creates the cache. Each channel presents the certificate that `identity` holds when it is opened; addresses come
     /// from the published state.
     #[must_use]
-    pub fn new(identity: SharedIdentity, state: watch::Receiver<Arc<PoolState>>) -> Self {
+    pub fn new(me: HostId, identity: SharedIdentity, state: watch::Receiver<Arc<PoolState>>) -> Self {
         let (channels, silent, moved) = (Mutex::default(), Mutex::default(), Mutex::default());
-        Self { shared: Arc::new(Shared { identity, state, channels, silent, moved }) }
+        Self { shared: Arc::new(Shared { me, identity, state, channels, silent, moved }) }
     }
 
     /// Returns the fingerprint of the certificate that this host presents to browsers; empty if it has none yet.
@@ -107,7 +115,7 @@ impl HostClients {
         end_of_pem(&self.shared.identity.current().cert_pem).unwrap_or_default()
     }
 
-    fn address(&self, host: HostId) -> Result<String, ClientError> {
+    pub(super) fn address(&self, host: HostId) -> Result<String, ClientError> {
         let state = self.shared.state.borrow().clone();
         let member = state.hosts.get(&host).ok_or(ClientError::UnknownHost { host })?;
         let moved = self.shared.moved.lock().unwrap_or_else(PoisonError::into_inner);
@@ -139,28 +147,64 @@ impl HostClients {
         {
             return Ok(known.channel.clone());
         }
-        let channel = Self::connect(host, address, &identity)?;
+        let channel = match purpose {
+            Purpose::Control => self.connect_control(host, address, &identity)?,
+            Purpose::Calls => Self::connect(host, address, &identity)?,
+        };
         let made = CachedChannel { address: address.to_owned(), identity, channel: channel.clone() };
         channels.insert((host, purpose), made);
         Ok(channel)
     }
 
     fn connect(host: HostId, address: &str, identity: &HostIdentity) -> Result<Channel, ClientError> {
+        Ok(Self::endpoint(host, address, identity)?.connect_timeout(CONNECT_TIMEOUT).connect_lazy())
+    }
+
+    /// Returns a channel that goes through another host while the direct path is broken.
+    fn connect_control(
+        &self,
+        host: HostId,
+        address: &str,
+        identity: &HostIdentity,
+    ) -> Result<Channel, ClientError> {
+        let endpoint = Self::endpoint(host, address, identity)?;
+        let (shared, address) = (Arc::downgrade(&self.shared), address.to_owned());
+        Ok(endpoint.connect_with_connector_lazy(tower::service_fn(move |_| {
+            let (clients, address) = (shared.upgrade().map(|shared| Self { shared }), address.clone());
+            let relays = move || clients.map_or_else(Vec::new, |clients| clients.relays_to(host));
+            async move { relay::connect(host, &address, relays).await.map(TokioIo::new) }
+        })))
+    }
+
+    /// Returns clients for a few random hosts that might reach `target`.
+    fn relays_to(&self, target: HostId) -> Vec<(HostId, RaftServiceClient<Channel>)> {
+        let (state, identity) = (self.shared.state.borrow().clone(), self.shared.identity.current());
+        let others =
+            state.members().filter(|host| host.is_up() && ![target, self.shared.me].contains(&host.id));
+        let client =
+            |id| Some((id, raft_client(Self::connect(id, &self.address(id).ok()?, &identity).ok()?)));
+        others
+            .choose_multiple(&mut rand::rng(), RELAYS_MAX)
+            .iter()
+            .filter_map(|host| client(host.id))
+            .collect()
+    }
+
+    fn endpoint(host: HostId, address: &str, identity: &HostIdentity) -> Result<Endpoint, ClientError> {
         let bad = |cause: String| ClientError::BadAddress { host, address: address.to_owned(), cause };
         let tls = ClientTlsConfig::new()
             .ca_certificate(Certificate::from_pem(&identity.ca_pem))
             .identity(Identity::from_pem(&identity.cert_pem, &identity.key_pem))
-            .domain_name(crate::identity::host_domain(host));
+            .domain_name(crate::identity::host_domain(host))
+            .timeout(HANDSHAKE_TIMEOUT);
         let endpoint = Endpoint::from_shared(format!("https://{address}"))
             .and_then(|endpoint| endpoint.tls_config(tls))
             .map_err(|error| bad(error.to_string()))?;
         Ok(endpoint
-            .connect_timeout(CONNECT_TIMEOUT)
             .http2_keep_alive_interval(KEEPALIVE_INTERVAL)
             .keep_alive_timeout(KEEPALIVE_TIMEOUT)
             .keep_alive_while_idle(true)
-            .tcp_nodelay(true)
-            .connect_lazy())
+            .tcp_nodelay(true))
     }
 
     /// Logs once when a host stops answering Raft, and once when it answers again.
@@ -275,7 +319,7 @@ impl HostClients {
         known: &str,
     ) -> Result<RaftServiceClient<Channel>, ClientError> {
         let identity = self.shared.identity.current();
-        Ok(raft_client(Self::connect(host, &self.newest_address(host, known), &identity)?))
+        Ok(raft_client(self.connect_control(host, &self.newest_address(host, known), &identity)?))
     }
 
     /// Returns a host's address from the applied pool state, which is the most recent source. Falls back to `known`,

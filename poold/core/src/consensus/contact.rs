@@ -9,13 +9,15 @@
 //! partitioned host can't detect the partition; it only sees that time grow old. [`fresh`](super::fresh) uses it for
 //! stale reads.
 //!
-//! This time deliberately affects no decision of the pool. Leases use their own, stricter proof
+//! This time can only postpone decisions of the pool. Leases use their own, stricter proof
 //! ([`quorum`](super::quorum)).
 
+use super::quorum::lock;
 use crate::clock::{boottime, milliseconds};
 use pool_state::Timing;
-use std::sync::Arc;
+use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 /// Minimum time without contact before quorum counts as lost; a busy machine may be this slow under any timing profile.
@@ -32,6 +34,8 @@ pub(super) struct Contact {
     /// Time of the last contact with a quorum, in milliseconds on CLOCK_BOOTTIME; 0 if there was none since the daemon
     /// started.
     last_ms: Arc<AtomicU64>,
+    /// The latest gap between two contacts that was at least `silence_max` long.
+    outage: Arc<Mutex<Option<Range<Duration>>>>,
     /// Start time of this daemon on CLOCK_BOOTTIME.
     pub(super) started: Duration,
     /// Time without contact after which quorum counts as lost; longer than an election.
@@ -41,12 +45,20 @@ pub(super) struct Contact {
 impl Contact {
     pub(super) fn new(timing: &Timing) -> Self {
         let silence_max = Duration::from_millis(timing.lease_ttl_ms).max(SILENCE_MIN);
-        Self { last_ms: Arc::default(), started: boottime(), silence_max }
+        Self { last_ms: Arc::default(), outage: Arc::default(), started: boottime(), silence_max }
     }
 
     /// Records that a quorum acknowledged the Raft leader at time `at` or later.
     pub(super) fn record(&self, at: Duration) {
+        let before = self.last().unwrap_or(self.started);
+        if at >= before + self.silence_max {
+            *lock(&self.outage) = Some(before..at);
+        }
         self.last_ms.fetch_max(milliseconds(at), Ordering::Relaxed);
+    }
+
+    pub(super) fn outage(&self) -> Option<Range<Duration>> {
+        lock(&self.outage).clone()
     }
 
     pub(super) fn last(&self) -> Option<Duration> {

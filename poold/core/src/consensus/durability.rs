@@ -19,9 +19,10 @@
 //!
 //! Votes are not affected: a vote, and every entry written before it, is durable before the vote is granted.
 
-use super::TypeConfig;
+use super::{TypeConfig, now};
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
 use openraft::{AsyncRuntime as _, LogId, RaftTypeConfig};
+use std::collections::VecDeque;
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -31,6 +32,12 @@ type Runtime = <TypeConfig as RaftTypeConfig>::AsyncRuntime;
 
 /// Decay of the sync latency estimate: the percentage that it keeps after each faster sync.
 const PACE_KEPT_PERCENT: u32 = 90;
+
+/// Limit of the sync latency estimate, which lengthens elections.
+const PACE_MAX: Duration = Duration::from_millis(1_500);
+
+/// Time in which the sync latency estimate decays to zero if the log is idle.
+const PACE_LIFE: Duration = Duration::from_secs(30);
 
 /// The durable prefix of this host's Raft log. Clones share it.
 #[derive(Debug, Clone, Default)]
@@ -49,9 +56,18 @@ struct Progress {
     waiting: Vec<(Option<u64>, oneshot::Sender<()>)>,
     /// Current estimate of how long a disk sync of the Raft log takes.
     pace: Duration,
+    /// Time of the last update of `pace`.
+    paced_at: Duration,
+    /// The last index and the start time of each write that is not durable yet, oldest first.
+    pending: VecDeque<(u64, Duration)>,
 }
 
 impl Progress {
+    fn pace(&self) -> Duration {
+        let left = PACE_LIFE.saturating_sub(now().saturating_sub(self.paced_at));
+        self.pace.mul_f64(left.div_duration_f64(PACE_LIFE))
+    }
+
     fn wake(&mut self) {
         let (next, has_failed) = (self.next, self.failure.is_some());
         let is_over = |index: Option<u64>| has_failed || index.is_some_and(|index| index < next);
@@ -82,10 +98,22 @@ impl Durability {
         self.progress.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// Records that the entries up to this index are being written.
+    pub fn writing(&self, index: u64) {
+        self.progress().pending.push_back((index, now()));
+    }
+
+    /// Returns how long the oldest pending write has waited for the disk.
+    #[must_use]
+    pub fn stall(&self) -> Option<Duration> {
+        self.progress().pending.front().map(|(_, since)| now().saturating_sub(*since))
+    }
+
     /// Records that the log is durable up to and including this index.
     pub fn reached(&self, index: u64) {
         let mut progress = self.progress();
         progress.next = progress.next.max(index + 1);
+        progress.pending.retain(|(last, _)| *last > index);
         progress.wake();
     }
 
@@ -93,6 +121,7 @@ impl Durability {
     pub fn truncated(&self, index: u64) {
         let mut progress = self.progress();
         progress.next = progress.next.min(index);
+        progress.pending.retain(|(last, _)| *last < index);
     }
 
     /// Records a disk failure. All current and future waiters for entries that are not durable get this error.
@@ -105,13 +134,14 @@ impl Durability {
     /// Records the latency of one sync.
     pub fn took(&self, time: Duration) {
         let mut progress = self.progress();
-        progress.pace = time.max(progress.pace * PACE_KEPT_PERCENT / 100);
+        progress.pace = time.max(progress.pace() * PACE_KEPT_PERCENT / 100).min(PACE_MAX);
+        progress.paced_at = now();
     }
 
     /// Returns the recent sync latency. The estimate rises immediately and decays gradually.
     #[must_use]
     pub fn pace(&self) -> Duration {
-        self.progress().pace
+        self.progress().pace()
     }
 
     /// Resolves when the disk has failed, with the cause.

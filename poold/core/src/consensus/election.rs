@@ -16,8 +16,8 @@
 
 use super::durability::Durability;
 use super::{PoolRaft, TypeConfig};
-use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
+use futures::{FutureExt as _, StreamExt as _};
 use openraft::{AsyncRuntime as _, Config, LogId, RaftTypeConfig, ServerState};
 use pool_state::Timing;
 use serde::{Deserialize, Serialize};
@@ -37,7 +37,7 @@ const POLLS_PER_TIMEOUT: u32 = 5;
 
 /// Number of disk syncs between casting a vote and receiving the elected leader's first message. They persist the vote,
 /// the new leadership, and the followers' acceptance of the leader.
-pub const SYNCS_UNTIL_LED: u32 = 4;
+const SYNCS_UNTIL_LED: u32 = 4;
 
 /// A pre-vote request, sent to each voter before an election.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -48,10 +48,33 @@ pub struct PreVote {
     pub last_log: Option<LogId<u64>>,
 }
 
-/// Transport for sending pre-vote requests to the other voters.
+/// A leader's request to compare a voter with itself.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CanLead {
+    pub leader: u64,
+    pub symptom: Symptom,
+}
+
+/// The reason why a leader considers stepping down.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Symptom {
+    SlowDisk,
+    BadLink,
+}
+
+/// Transport for sending requests to the other voters.
 pub trait Electorate: Send + Sync {
-    /// Asks the voter with this ID and address whether it would vote for the candidate now. No answer counts as no.
-    fn would_vote(&self, voter: u64, address: &str, request: PreVote) -> impl Future<Output = bool> + Send;
+    /// Asks the voter with this ID and address whether it would vote for the candidate now. Returns `None` if it
+    /// does not answer.
+    fn would_vote(
+        &self,
+        voter: u64,
+        address: &str,
+        request: PreVote,
+    ) -> impl Future<Output = Option<bool>> + Send;
+
+    /// Asks a voter whether it would do better than a leader with this symptom. No answer counts as no.
+    fn can_lead(&self, voter: u64, address: &str, request: CanLead) -> impl Future<Output = bool> + Send;
 }
 
 /// Returns the leader stickiness: how long a voter refuses other candidates after hearing from a leader or casting a
@@ -73,7 +96,9 @@ pub fn after_others(timing: Timing) -> Timing {
 pub fn raft_config(timing: &Timing) -> Config {
     let loyalty_ms = timing.election_min_ms + timing.election_max_ms;
     Config {
-        heartbeat_interval: timing.heartbeat_ms,
+        // openraft's heartbeat timer is disabled, so this only limits how long an append request may take. A late answer
+        // is still useful, because the quorum proof counts from the sending.
+        heartbeat_interval: timing.election_max_ms,
         // openraft's own election timer is disabled, so `election_timeout_min` only limits how long a vote request may
         // take, including its disk syncs.
         election_timeout_min: loyalty_ms - 1,
@@ -90,7 +115,6 @@ struct ElectionState {
     leads: bool,
     /// The voters of each configuration; there are two configurations during a membership change.
     voters: Vec<BTreeSet<u64>>,
-    others: Vec<(u64, String)>,
     voted_for: Option<u64>,
     /// Whether this node's vote is for an elected leader rather than for a candidate.
     is_led: bool,
@@ -109,12 +133,10 @@ async fn election_state(raft: &PoolRaft, me: u64) -> Option<ElectionState> {
         let members = state.membership_state.effective().membership();
         let voters = members.get_joint_config().clone();
         let all: BTreeSet<u64> = members.voter_ids().collect();
-        let address = |id: u64| members.get_node(&id).map(|node| node.addr.clone()).unwrap_or_default();
         let vote = state.vote_ref();
         ElectionState {
             is_voter: all.contains(&me),
             leads: state.server_state == ServerState::Leader,
-            others: all.iter().filter(|id| **id != me).map(|id| (*id, address(*id))).collect(),
             voters,
             voted_for: vote.leader_id().voted_for(),
             is_led: vote.is_committed(),
@@ -130,10 +152,18 @@ fn is_quorum(voters: &[BTreeSet<u64>], granted: &BTreeSet<u64>) -> bool {
     !voters.is_empty() && voters.iter().all(|config| config.intersection(granted).count() * 2 > config.len())
 }
 
-/// Answers a Raft pre-vote: returns whether this host would vote for the candidate now. It refuses if it has heard from
-/// a leader within `loyalty` (leader stickiness).
-pub async fn would_vote(raft: &PoolRaft, me: u64, loyalty: Duration, request: PreVote) -> bool {
+/// Answers a Raft pre-vote: returns whether this host would vote for the candidate now. It refuses if it has recently
+/// heard from a leader or voted (leader stickiness).
+pub async fn would_vote(
+    raft: &PoolRaft,
+    me: u64,
+    timing: &Timing,
+    log: &Durability,
+    request: PreVote,
+) -> bool {
     let Some(own) = election_state(raft, me).await else { return false };
+    // Only an election waits for disks. Heartbeats don't, so a slow disk is no reason to wait for a silent leader.
+    let loyalty = stickiness(timing) + if own.is_led { Duration::ZERO } else { log.pace() * SYNCS_UNTIL_LED };
     let followed = raft.metrics().borrow().millis_since_quorum_ack.map(Duration::from_millis);
     let leads = own.leads && followed.is_some_and(|age| age <= loyalty);
     let is_bound = own.silence <= loyalty && own.voted_for != Some(request.candidate);
@@ -142,15 +172,26 @@ pub async fn would_vote(raft: &PoolRaft, me: u64, loyalty: Duration, request: Pr
 
 /// Sends a pre-vote to all voters in parallel. Returns whether a quorum would vote for this host, as soon as that is
 /// known.
-async fn wins_pre_vote(raft: &PoolRaft, me: u64, own: &ElectionState, others: &impl Electorate) -> bool {
+async fn wins_pre_vote(raft: &PoolRaft, me: u64, others: &impl Electorate) -> bool {
     let request = PreVote { candidate: me, last_log: raft.data_metrics().borrow().last_log };
-    let ask = |(id, address): &(u64, String)| {
-        let (id, address) = (*id, address.clone());
-        async move { others.would_vote(id, &address, request).await.then_some(id) }
+    let agrees = |id, address: String| async move {
+        id == me || others.would_vote(id, &address, request).await == Some(true)
     };
-    let mut answers: FuturesUnordered<_> = own.others.iter().map(ask).collect();
-    let mut granted = BTreeSet::from([me]);
-    while !is_quorum(&own.voters, &granted) {
+    quorum_agrees(raft, agrees).await
+}
+
+/// Calls `agrees` with each voter's ID and address in parallel, and returns whether it holds for a quorum.
+pub async fn quorum_agrees<F: Future<Output = bool>>(
+    raft: &PoolRaft,
+    agrees: impl Fn(u64, String) -> F,
+) -> bool {
+    let stored = raft.metrics().borrow().membership_config.clone();
+    let members = stored.membership();
+    let address = |id| members.get_node(&id).map(|node| node.addr.clone()).unwrap_or_default();
+    let ask = |id| agrees(id, address(id)).map(move |yes| yes.then_some(id));
+    let mut answers: FuturesUnordered<_> = members.voter_ids().map(ask).collect();
+    let mut granted = BTreeSet::new();
+    while !is_quorum(members.get_joint_config(), &granted) {
         match answers.next().await {
             Some(answer) => granted.extend(answer),
             None => return false,
@@ -194,7 +235,7 @@ pub async fn run(raft: PoolRaft, me: u64, timing: Timing, log: Durability, other
         let pause = time_to_sleep(&own, patience, &timing);
         if own.is_voter && !own.leads && own.silence >= patience {
             timeout = draw();
-            let asked = Runtime::timeout(loyalty, wins_pre_vote(&raft, me, &own, &others)).await;
+            let asked = Runtime::timeout(loyalty, wins_pre_vote(&raft, me, &others)).await;
             if !matches!(asked, Ok(true)) {
                 Runtime::sleep(timeout / PRE_VOTES_PER_TIMEOUT).await;
                 continue;

@@ -4,7 +4,6 @@
 use super::Consensus;
 use super::contact::note;
 use crate::clock::{boottime, pool_ms};
-use openraft::ServerState;
 use pool_state::PoolState;
 use proto::HostId;
 use std::sync::Arc;
@@ -61,6 +60,15 @@ impl Consensus {
         self.contact.last().is_some() && self.silence() < self.contact.silence_max
     }
 
+    /// Returns how long ago this host last lacked a quorum for longer than an election takes.
+    #[must_use]
+    pub fn since_outage(&self) -> Option<Duration> {
+        match self.silence() >= self.contact.silence_max {
+            true => Some(Duration::ZERO),
+            false => self.contact.outage().map(|outage| boottime().saturating_sub(outage.end)),
+        }
+    }
+
     /// Returns how much longer this host will count as having quorum if it gets no further answers.
     #[must_use]
     pub fn trust_left(&self) -> Duration {
@@ -86,13 +94,7 @@ impl Consensus {
     /// leader or may not yet have applied all entries of earlier terms.
     #[must_use]
     pub fn complete_revision(&self) -> u64 {
-        let metrics = self.raft().metrics();
-        let has_applied_its_own = {
-            let metrics = metrics.borrow();
-            let last = metrics.last_applied.map(|id| id.leader_id.term);
-            metrics.state == ServerState::Leader && last == Some(metrics.current_term)
-        };
-        if has_applied_its_own { self.local().revision } else { 0 }
+        if self.is_leader() { self.local().revision } else { 0 }
     }
 
     /// On a leader that has applied its whole log, records the time of the followers' latest quorum acknowledgement as

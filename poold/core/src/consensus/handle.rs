@@ -5,25 +5,27 @@ use super::PoolRaft;
 use super::clients::HostClients;
 use super::contact::Contact;
 use super::durability::{Durability, ReceivedIds};
-use super::election::{self, PreVote, raft_config};
+use super::election::{self, CanLead, PreVote, raft_config};
 use super::heartbeats;
-use super::log_store::{LogOpenError, LogOwner, LogStore};
+use super::log_store::{DiskProbe, LogOpenError, LogOwner, LogStore};
 use super::network::Network;
-use super::quorum::QuorumProof;
+use super::quorum::{QuorumProof, lock};
 use super::snapshot_file::SnapshotError;
 use super::state_store::StateStore;
+use super::step_down::{self, LeaderHealth};
 use crate::polling;
 use openraft::raft::AppendEntriesResponse;
-use openraft::{BasicNode, Config, ServerState, SnapshotPolicy, StoredMembership};
+use openraft::{BasicNode, Config, LogId, ServerState, SnapshotPolicy, StoredMembership, Vote};
 use pool_state::state::HostState;
 use pool_state::{PoolState, Timing};
 use proto::HostId;
 use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::watch;
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 /// Timeout for a Raft proposal or linearizable read. It is longer than an election, but shorter than the clients' 5 s
@@ -117,6 +119,12 @@ pub struct Consensus {
     /// The highest feature level that this host supports.
     supported_level: u32,
     log: Durability,
+    disk: DiskProbe,
+    health: LeaderHealth,
+    /// The last entry of the log at startup. A restarted leader keeps its term, but may have lost its commit index.
+    pub(super) last_at_start: Option<LogId<u64>>,
+    /// The newest leader that has sent a request. Raft reports it only after a sync, which a stalled disk withholds.
+    announced: Arc<Mutex<Vote<u64>>>,
     pub(super) contact: Contact,
     timing: Timing,
     stop: CancellationToken,
@@ -145,8 +153,9 @@ impl Consensus {
     pub async fn start(options: StartOptions<'_>) -> Result<Self, StartError> {
         let (log, store, state) = open_stores(&options).await?;
         let members = store.members();
-        let clients = HostClients::new(options.identity, state.clone());
-        let durability = log.durability();
+        let clients = HostClients::new(options.host, options.identity, state.clone());
+        let (durability, disk) = (log.durability(), log.disk_probe());
+        let last_at_start = log.last().map_err(|error| StartError::Raft { cause: error.to_string() })?;
         let config = Config {
             snapshot_policy: SnapshotPolicy::LogsSinceLast(SNAPSHOT_EVERY),
             max_in_snapshot_log_to_keep: KEEP_ENTRIES,
@@ -155,7 +164,8 @@ impl Consensus {
         };
         let config = config.validate().map_err(|error| StartError::Raft { cause: error.to_string() })?;
         let (quorum, stop) = (QuorumProof::default(), CancellationToken::new());
-        let network = Network::new(clients.clone(), durability.clone(), quorum.clone());
+        let health = LeaderHealth::new(options.timing, durability.clone(), quorum.clone());
+        let network = Network::new(clients.clone(), health.clone());
         let raft = PoolRaft::new(options.host.0, Arc::new(config), network, log, store)
             .await
             .map_err(|error| StartError::Raft { cause: error.to_string() })?;
@@ -168,6 +178,7 @@ impl Consensus {
         ));
         tokio::spawn(heartbeats::run(raft.clone(), options.timing, polling::next));
         tokio::spawn(quorum.clone().run(raft.clone(), options.timing, stop.clone()));
+        tokio::spawn(health.clone().run(raft.clone(), clients.clone(), polling::next));
         // Tolerate up to two election timeouts without contact to a quorum. Within that time, a newly elected leader
         // would have contacted this host.
         let quorum_silence_max = Duration::from_millis(options.timing.election_max_ms) * 2;
@@ -181,6 +192,10 @@ impl Consensus {
             quorum_silence_max,
             supported_level: options.feature_level,
             log: durability,
+            disk,
+            health,
+            last_at_start,
+            announced: Arc::default(),
             contact: Contact::new(&options.timing),
             timing: options.timing,
             stop: stop.clone(),
@@ -237,7 +252,37 @@ impl Consensus {
     /// Returns the Raft leader, as far as this host knows.
     #[must_use]
     pub fn leader(&self) -> Option<HostId> {
-        self.raft.metrics().borrow().current_leader.map(HostId)
+        let (metrics, announced) = (self.raft.metrics(), *lock(&self.announced));
+        let metrics = metrics.borrow();
+        if announced > metrics.vote { announced.leader_id().voted_for() } else { metrics.current_leader }
+            .map(HostId)
+    }
+
+    /// Records the vote with which a leader has sent a request.
+    pub(super) fn note_leader(&self, vote: Vote<u64>) {
+        let mut announced = lock(&self.announced);
+        if vote > *announced {
+            *announced = vote;
+        }
+    }
+
+    /// Runs a call to the current leader, and abandons it at `deadline` or when another leader is known.
+    pub(super) async fn call_leader<T>(&self, deadline: Instant, call: impl Future<Output = T>) -> Option<T> {
+        let leader = self.leader();
+        let replaced = async {
+            while self.leader().is_none_or(|now| Some(now) == leader) {
+                tokio::time::sleep(RETRY).await;
+            }
+        };
+        tokio::select! {
+            answer = tokio::time::timeout_at(deadline, call) => answer.ok(),
+            () = replaced => None,
+        }
+    }
+
+    /// Records a lease renewal, which shows that `host` can connect to this one.
+    pub fn note_renewal(&self, host: HostId) {
+        self.health.renewed(host.0);
     }
 
     /// Returns whether this host is leader and has applied an entry of its own term, so that its state is complete.
@@ -246,7 +291,7 @@ impl Consensus {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow();
         let applied_own = metrics.last_applied.is_some_and(|id| id.leader_id.term == metrics.current_term);
-        metrics.state == ServerState::Leader && applied_own
+        metrics.state == ServerState::Leader && applied_own && metrics.last_applied >= self.last_at_start
     }
 
     /// Resolves when this host is elected leader; it may still have to apply an entry of its own term. Does not poll,
@@ -320,6 +365,14 @@ impl Consensus {
         if self.is_leader() { self.quorum.age(&self.raft) } else { None }
     }
 
+    /// On the leader, returns whether `host` has the log up to `index`, and has answered a request sent after `since`.
+    #[must_use]
+    pub fn has_confirmed(&self, host: HostId, index: u64, since: Duration) -> bool {
+        let matched = self.raft.metrics().borrow().replication.as_ref().and_then(|all| *all.get(&host.0)?);
+        host == self.host
+            || (matched.is_some_and(|id| id.index >= index) && self.quorum.has_answered(host.0, since))
+    }
+
     /// If a Raft heartbeat is due, waits briefly for its acknowledgements, because granted leases are shortened by [the
     /// age of the last quorum acknowledgement](Self::quorum_ack_age).
     pub async fn await_heartbeat(&self) {
@@ -370,8 +423,14 @@ impl Consensus {
 
     /// Answers a pre-vote: returns whether this host would vote for the candidate now.
     pub(super) async fn would_vote(&self, request: PreVote) -> bool {
-        let loyalty = election::stickiness(&self.timing) + self.log.pace() * election::SYNCS_UNTIL_LED;
-        self.may_vote() && election::would_vote(&self.raft, self.host.0, loyalty, request).await
+        self.may_vote()
+            && election::would_vote(&self.raft, self.host.0, &self.timing, &self.log, request).await
+    }
+
+    /// Returns whether this host would do better than the leader that asks.
+    pub(super) async fn can_lead(&self, request: CanLead) -> bool {
+        self.may_vote()
+            && step_down::can_lead(&self.raft, self.host.0, &self.clients, request, self.disk.sync()).await
     }
 
     /// Triggers a state snapshot now, without waiting for the usual number of entries.

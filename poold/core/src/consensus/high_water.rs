@@ -89,6 +89,15 @@ impl HighWaterFile {
         self.set(|marks| marks.term = term)
     }
 
+    /// Writes the unchanged marks again and syncs them, to test the disk.
+    ///
+    /// # Errors
+    /// The marks can't be written or synced.
+    pub fn rewrite(&self) -> io::Result<()> {
+        self.set(|_| ())?;
+        self.file.sync_data()
+    }
+
     /// Durably lowers the high-water mark before the Raft log is truncated from `index` on.
     ///
     /// # Errors

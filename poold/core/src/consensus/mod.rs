@@ -31,10 +31,12 @@ mod quorum;
 mod quorum_check;
 mod read;
 pub mod recover;
+mod relay;
 mod service;
 pub mod snapshot_file;
 mod state_store;
 mod status;
+mod step_down;
 mod store_reports;
 mod sync_writes;
 
@@ -81,6 +83,11 @@ openraft::declare_raft_types!(
 type Runtime = openraft::TokioRuntime;
 #[cfg(test)]
 type Runtime = tests::runtime::TestRuntime;
+
+#[cfg(not(test))]
+use crate::clock::boottime as now;
+#[cfg(test)]
+use tests::runtime::now;
 
 /// openraft's Raft handle with the pool's types.
 pub type PoolRaft = openraft::Raft<TypeConfig>;

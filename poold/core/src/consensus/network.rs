@@ -1,11 +1,9 @@
 //! openraft's network layer: sends Raft messages to other hosts over `RaftService`.
 
 use super::clients::HostClients;
-use super::durability::Durability;
-use super::election::{Electorate, PreVote};
-use super::quorum::QuorumProof;
+use super::election::{CanLead, Electorate, PreVote};
+use super::step_down::LeaderHealth;
 use super::{TypeConfig, payload};
-use crate::clock::boottime;
 use openraft::error::{
     Fatal, NetworkError, RPCError, RaftError, RemoteError, ReplicationClosed, StreamingError, Unreachable,
 };
@@ -28,10 +26,6 @@ const RETRY: Duration = Duration::from_millis(200);
 /// Timeout for a snapshot transfer, enough for 128 MiB at 10 Mbit/s.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// A Raft append request waits at most `1 / HOLD_BACK_PART` of the heartbeat timeout for its entries to become durable.
-/// The rest of the timeout is left for the follower.
-const HOLD_BACK_PART: u32 = 4;
-
 /// The first message of a Raft snapshot transfer.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct SnapshotHeader {
@@ -44,15 +38,13 @@ pub struct SnapshotHeader {
 /// Factory for openraft's connections to peers.
 pub struct Network {
     clients: HostClients,
-    log: Durability,
-    quorum: QuorumProof,
+    health: LeaderHealth,
 }
 
 impl Network {
-    /// Creates the factory for Raft connections. They send only entries that are durable in `log`, and record every
-    /// response to this leader in `quorum`.
-    pub fn new(clients: HostClients, log: Durability, quorum: QuorumProof) -> Self {
-        Self { clients, log, quorum }
+    /// Creates the factory for Raft connections, whose append requests pass through `health`.
+    pub fn new(clients: HostClients, health: LeaderHealth) -> Self {
+        Self { clients, health }
     }
 }
 
@@ -64,8 +56,7 @@ impl RaftNetworkFactory<TypeConfig> for Network {
             target,
             address: node.addr.clone(),
             clients: self.clients.clone(),
-            log: self.log.clone(),
-            quorum: self.quorum.clone(),
+            health: self.health.clone(),
         }
     }
 }
@@ -75,22 +66,28 @@ pub struct Peer {
     target: u64,
     address: String,
     clients: HostClients,
-    log: Durability,
-    quorum: QuorumProof,
+    health: LeaderHealth,
 }
 
 impl Electorate for HostClients {
-    async fn would_vote(&self, voter: u64, address: &str, request: PreVote) -> bool {
-        let Ok(mut client) = self.raft_at(HostId(voter), address) else { return false };
-        let Ok(bytes) = postcard::to_stdvec(&request) else { return false };
+    async fn would_vote(&self, voter: u64, address: &str, request: PreVote) -> Option<bool> {
+        let mut client = self.raft_at(HostId(voter), address).ok()?;
+        let bytes = postcard::to_stdvec(&request).ok()?;
         let reply = client.pre_vote(RaftMessage { target: voter, payload: bytes }).await;
         // Hosts of release 0.1 don't implement pre-vote; count them as granting it, and let the real vote decide.
         let is_old = reply.as_ref().is_err_and(|status| status.code() == Code::Unimplemented);
         self.note_reachable(HostId(voter), reply.as_ref().err().filter(|_| !is_old));
         match reply {
-            Ok(reply) => payload(&reply.into_inner().payload).unwrap_or(false),
-            Err(_) => is_old,
+            Ok(reply) => payload(&reply.into_inner().payload).ok(),
+            Err(_) => is_old.then_some(true),
         }
+    }
+
+    async fn can_lead(&self, voter: u64, address: &str, request: CanLead) -> bool {
+        let Ok(mut client) = self.raft_at(HostId(voter), address) else { return false };
+        let Ok(bytes) = postcard::to_stdvec(&request) else { return false };
+        let reply = client.can_lead(RaftMessage { target: voter, payload: bytes }).await;
+        reply.is_ok_and(|reply| payload(&reply.into_inner().payload).unwrap_or(false))
     }
 }
 
@@ -143,24 +140,18 @@ impl Peer {
 impl RaftNetwork<TypeConfig> for Peer {
     async fn append_entries(
         &mut self,
-        mut rpc: AppendEntriesRequest<TypeConfig>,
+        rpc: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
     ) -> RpcResult<AppendEntriesResponse<u64>> {
-        let held_back = self.log.hold_back(&mut rpc, option.hard_ttl() / HOLD_BACK_PART).await;
-        let held_back = held_back.map_err(|error| RPCError::Network(NetworkError::new(&error)))?;
-        let client = self.clients.raft_at(HostId(self.target), &self.address);
-        let mut client = client.map_err(|error| Self::unreachable(&error))?;
-        let mut request = tonic::Request::new(self.message(&rpc)?);
-        request.set_timeout(option.hard_ttl());
-        let (term, asked) = (rpc.vote.leader_id().term, boottime());
-        let answer = self.answer(client.append(request).await).map_err(|error| *error)?;
-        if !matches!(answer, AppendEntriesResponse::HigherVote(_)) {
-            self.quorum.answered(self.target, term, asked);
-        }
-        Ok(match (answer, held_back) {
-            (AppendEntriesResponse::Success, Some(last)) => AppendEntriesResponse::PartialSuccess(Some(last)),
-            (answer, _) => answer,
-        })
+        let peer = &*self;
+        let send = |rpc| async move {
+            let client = peer.clients.raft_at(HostId(peer.target), &peer.address);
+            let mut client = client.map_err(|error| Self::unreachable(&error))?;
+            let mut request = tonic::Request::new(peer.message(&rpc)?);
+            request.set_timeout(option.hard_ttl());
+            peer.answer(client.append(request).await).map_err(|error| *error)
+        };
+        self.health.append(self.target, rpc, send).await
     }
 
     async fn vote(&mut self, rpc: VoteRequest<u64>, option: RPCOption) -> RpcResult<VoteResponse<u64>> {

@@ -13,7 +13,7 @@ use proto::HostId;
 use proto::v1::RaftMessage;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, sleep};
 use tonic::{Code, Status};
 
 /// Error from a proposal that was rejected or whose outcome is unknown.
@@ -154,19 +154,16 @@ impl Consensus {
     async fn attempt(&self, entry: &Entry, deadline: Instant) -> Result<Attempt, ProposeError> {
         match self.leader() {
             None => Ok(Attempt::NotProposed),
-            // A local proposal needs no per-attempt timeout, because Raft fails it if this host loses leadership.
+            // A local proposal is not repeated, so it needs no per-attempt timeout.
             Some(leader) if leader == self.host_id() => {
-                match timeout_at(deadline, self.write_here(entry.clone())).await {
-                    Ok(attempt) => attempt,
-                    Err(_elapsed) => Ok(Attempt::Unanswered),
+                if self.call_leader(deadline, self.is_followed()).await != Some(true) {
+                    return Ok(Attempt::NotProposed);
                 }
+                self.call_leader(deadline, self.write(entry.clone())).await.unwrap_or(Ok(Attempt::Unanswered))
             }
             Some(leader) => {
                 let limit = deadline.min(Instant::now() + ATTEMPT_TIMEOUT);
-                match timeout_at(limit, self.forward(entry, leader)).await {
-                    Ok(attempt) => attempt,
-                    Err(_elapsed) => Ok(Attempt::Unanswered),
-                }
+                self.call_leader(limit, self.forward(entry, leader)).await.unwrap_or(Ok(Attempt::Unanswered))
             }
         }
     }

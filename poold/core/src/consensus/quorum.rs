@@ -11,8 +11,7 @@
 //! Heartbeats serve as these requests, but they pause while a host receives many entries or a snapshot. A background
 //! task therefore sends its own probe when the last confirmation gets too old.
 
-use super::{PoolRaft, heartbeats};
-use crate::clock::boottime;
+use super::{PoolRaft, heartbeats, now};
 use crate::polling;
 use openraft::ServerState;
 use pool_state::Timing;
@@ -43,7 +42,7 @@ struct Proof {
     asked: Duration,
 }
 
-fn lock<T>(shared: &Mutex<T>) -> MutexGuard<'_, T> {
+pub fn lock<T>(shared: &Mutex<T>) -> MutexGuard<'_, T> {
     // Poisoning is harmless: every update is complete before its guard is dropped.
     shared.lock().unwrap_or_else(PoisonError::into_inner)
 }
@@ -57,7 +56,7 @@ impl QuorumProof {
 
     fn age_in(&self, term: u64) -> Option<Duration> {
         let last = *lock(&self.last);
-        last.filter(|proof| proof.term == term).map(|proof| boottime().saturating_sub(proof.asked))
+        last.filter(|proof| proof.term == term).map(|proof| now().saturating_sub(proof.asked))
     }
 
     /// Records that `host` answered a request that the leader of `term` sent at time `asked`, and that `host` knew of
@@ -66,6 +65,11 @@ impl QuorumProof {
         let proof = Proof { term, asked };
         lock(&self.answers).entry(host).and_modify(|last| *last = proof.max(*last)).or_insert(proof);
         self.new_answer.notify_waiters();
+    }
+
+    /// Returns whether `host` has answered a request that was sent at `since` or later.
+    pub fn has_answered(&self, host: u64, since: Duration) -> bool {
+        lock(&self.answers).get(&host).is_some_and(|answer| answer.asked >= since)
     }
 
     /// If a Raft heartbeat is due now, waits for the followers to respond to it, but no longer than their usual
@@ -113,10 +117,10 @@ impl QuorumProof {
     async fn refresh(&self, raft: &PoolRaft, timing: &Timing) {
         self.await_heartbeat(raft, timing).await;
         let age_max = Duration::from_millis(timing.lease_renew_ms);
-        let (term, asked) = (self.count_answers(raft), boottime());
+        let (term, asked) = (self.count_answers(raft), now());
         let is_young = self.age_in(term).is_some_and(|age| age < age_max);
         // Probe the quorum if the last confirmation is too old. This needs no timeout, since openraft limits each probe
-        // to the heartbeat interval.
+        // like an append request.
         if !is_young && raft.get_read_log_id().await.is_ok() {
             self.note(Proof { term, asked });
         }
@@ -125,7 +129,7 @@ impl QuorumProof {
     /// Updates the time at which a quorum last confirmed this host's leadership, based on the recorded Raft responses.
     /// Returns the current term.
     fn count_answers(&self, raft: &PoolRaft) -> u64 {
-        let (metrics, now) = (raft.metrics(), boottime());
+        let (metrics, now) = (raft.metrics(), now());
         let metrics = metrics.borrow();
         let (term, answers) = (metrics.current_term, lock(&self.answers));
         let asked = |host| match answers.get(&host) {
@@ -150,7 +154,10 @@ impl QuorumProof {
 
 /// Returns the latest time T for which a quorum of every voter configuration has answered a request sent at or after T.
 /// Returns `None` if too few voters have answered.
-fn quorum_asked_at(voters: &[BTreeSet<u64>], asked: impl Fn(u64) -> Option<Duration>) -> Option<Duration> {
+pub fn quorum_asked_at(
+    voters: &[BTreeSet<u64>],
+    asked: impl Fn(u64) -> Option<Duration>,
+) -> Option<Duration> {
     let of_config = |config: &BTreeSet<u64>| {
         let mut times: Vec<Duration> = config.iter().filter_map(|host| asked(*host)).collect();
         times.sort_unstable_by_key(|time| Reverse(*time));

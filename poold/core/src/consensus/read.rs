@@ -34,10 +34,10 @@ impl Consensus {
             let limit = deadline.min(Instant::now() + ATTEMPT_TIMEOUT);
             let asked = boottime();
             // The box spares rustc a walk through Raft's and gRPC's futures for every caller.
-            match timeout_at(limit, self.read_index().boxed()).await {
-                Ok(Ok(index)) => break (index, asked),
-                Ok(Err(NoIndex)) | Err(_) if Instant::now() + RETRY < deadline => sleep(RETRY).await,
-                Ok(Err(NoIndex)) | Err(_) => return Err(ReadError::NoQuorum),
+            match self.call_leader(limit, self.read_index().boxed()).await {
+                Some(Ok(index)) => break (index, asked),
+                Some(Err(NoIndex)) | None if Instant::now() + RETRY < deadline => sleep(RETRY).await,
+                Some(Err(NoIndex)) | None => return Err(ReadError::NoQuorum),
             }
         };
         let state = self.applied_by(index, deadline).await?;
@@ -80,6 +80,6 @@ impl Consensus {
             .get_read_log_id()
             .await
             .map_err(|error| Status::failed_precondition(format!("not the leader: {error}")))?;
-        Ok(read.map_or(0, |id| id.index))
+        Ok(read.max(self.last_at_start).map_or(0, |id| id.index))
     }
 }

@@ -6,10 +6,12 @@ use super::handle::Consensus;
 use super::network::SnapshotHeader;
 use super::propose::ForwardedAnswer;
 use super::snapshot_file::{SNAPSHOT_BYTES_MAX, decode_announced};
-use super::{TypeConfig, payload};
+use super::{TypeConfig, payload, relay};
 use crate::auth::require_host;
+use futures::{StreamExt as _, stream::BoxStream};
 use openraft::Snapshot;
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
+use proto::HostId;
 use proto::v1::{RaftMessage, ReadIndexRequest, ReadIndexResponse, raft_service_server::RaftService};
 use serde::{Serialize, de::DeserializeOwned};
 use std::io::Cursor;
@@ -54,6 +56,7 @@ impl RaftApi {
 impl RaftService for RaftApi {
     async fn append(&self, request: Request<RaftMessage>) -> Result<Response<RaftMessage>, Status> {
         let rpc: AppendEntriesRequest<TypeConfig> = self.accept(request)?;
+        self.consensus.note_leader(rpc.vote);
         let received = ReceivedIds::of(&rpc);
         let mut answer = self.consensus.raft().append_entries(rpc).await;
         if let Ok(AppendEntriesResponse::Success) = answer {
@@ -75,6 +78,24 @@ impl RaftService for RaftApi {
     async fn pre_vote(&self, request: Request<RaftMessage>) -> Result<Response<RaftMessage>, Status> {
         let request: PreVote = self.accept(request)?;
         Self::reply(&self.consensus.would_vote(request).await)
+    }
+
+    async fn can_lead(&self, request: Request<RaftMessage>) -> Result<Response<RaftMessage>, Status> {
+        Self::reply(&self.consensus.can_lead(self.accept(request)?).await)
+    }
+
+    type RelayStream = BoxStream<'static, Result<RaftMessage, Status>>;
+
+    async fn relay(
+        &self,
+        request: Request<Streaming<RaftMessage>>,
+    ) -> Result<Response<Self::RelayStream>, Status> {
+        require_host(&request)?;
+        let mut incoming = request.into_inner();
+        let header = incoming.message().await?.ok_or_else(|| Status::invalid_argument("no target"))?;
+        let address = self.consensus.clients().address(HostId(header.target));
+        let address = address.map_err(|error| Status::not_found(error.to_string()))?;
+        Ok(Response::new(relay::serve(&address, incoming).await?.map(Ok).boxed()))
     }
 
     async fn install_snapshot(

@@ -192,7 +192,10 @@ impl RaftStateMachine<TypeConfig> for StateStore {
     }
 
     async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot<TypeConfig>>> {
-        let newest = self.snapshots.newest().map_err(|error| failed(ErrorVerb::Read, &error))?;
+        let snapshots = self.snapshots.clone();
+        let newest = run_blocking(move || snapshots.newest())
+            .await
+            .map_err(|error| failed(ErrorVerb::Read, &error))?;
         Ok(newest.map(|(content, bytes)| Snapshot {
             meta: meta(&content),
             snapshot: Box::new(Cursor::new(bytes)),

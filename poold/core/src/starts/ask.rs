@@ -34,7 +34,8 @@ impl AskOptions {
     #[must_use]
     pub fn before_start(identity: SharedIdentity, others: Vec<(HostId, String)>, limit: Duration) -> Self {
         let (_, no_state) = tokio::sync::watch::channel(Arc::new(PoolState::default()));
-        Self { clients: HostClients::new(identity, no_state), others, limit }
+        // The host's ID only serves to choose relays, and there are none without a state.
+        Self { clients: HostClients::new(HostId(0), identity, no_state), others, limit }
     }
 }
 

@@ -102,6 +102,7 @@ impl LeaderHandle {
     /// Renews the lease of a host. Returns the granted time in milliseconds, counted from when the host sent its
     /// request, or 0 if refused.
     pub async fn renew(&self, consensus: &Consensus, host: HostId) -> u64 {
+        consensus.note_renewal(host);
         consensus.await_heartbeat().await;
         let (answer, answered) = oneshot::channel();
         // Refuse the lease if the leader task has ended.
@@ -179,6 +180,9 @@ async fn table_task(context: &NodeContext, mut queue: LeaderQueue, decisions: mp
                 let _ = renewal.answer.send(ttl_ms);
             }
             None if leads.is_some() => {
+                let age_ms = context.consensus.quorum_ack_age().map_or(u64::MAX, milliseconds);
+                let since_outage_ms = context.consensus.since_outage().map(milliseconds);
+                table.handle(now_ms(), LeaseEvent::Quorum { age_ms, since_outage_ms });
                 let members: Vec<_> = state.members().map(|host| (host.id, host.state)).collect();
                 let recovery_on_hold = state.settings.ha_braked;
                 let calm = Duration::from_millis(table.tick_delay_ms(now_ms(), &members, recovery_on_hold));

@@ -5,6 +5,10 @@ use crate::timing::Timing;
 
 const NS_PER_MS: u64 = 1_000_000;
 
+/// After this many renewal intervals without an extension, a host renews [`RETRIES_PER_RENEWAL`] times as often.
+const MISSED_BEFORE_RETRIES: u64 = 3;
+const RETRIES_PER_RENEWAL: u64 = 4;
+
 /// State machine that tracks until when this host's VMs may run. All times are CLOCK_BOOTTIME in nanoseconds, which
 /// keeps running while the host is suspended.
 #[derive(Debug, Clone)]
@@ -84,6 +88,14 @@ impl HostLease {
     #[must_use]
     pub fn deadline_ns(&self) -> u64 {
         self.deadline_ns
+    }
+
+    /// Returns the delay of an extra renewal if the last ones have failed, so that a new leader or a repaired link is
+    /// used at once.
+    #[must_use]
+    pub fn retry_ns(&self, now_ns: u64) -> Option<u64> {
+        let used_ns = self.ttl_ns_max.saturating_sub(self.deadline_ns.saturating_sub(now_ns));
+        (used_ns >= MISSED_BEFORE_RETRIES * self.renew_ns).then_some(self.renew_ns / RETRIES_PER_RENEWAL)
     }
 
     /// Forces a lease renewal on the next tick, even if the last one was recent. For callers that schedule renewals

@@ -6,6 +6,9 @@
 //!
 //! A leader that was stalled (starved of CPU, or suspended) missed renewals through its own fault. The stall is
 //! subtracted from every host's silence, which can only delay declaring a host down.
+//!
+//! Silence without a quorum says nothing about a host either. A leader decides nothing meanwhile, and afterwards every
+//! host has the whole timeout again.
 
 use super::silence::Silences;
 use crate::{
@@ -31,6 +34,21 @@ pub struct LeaseTable {
     /// Hosts for which `HostLost` was proposed but is not yet applied; they are denied leases.
     declared: BTreeSet<HostId>,
     silences: Silences,
+    /// The latest time at which this host is known to have lacked a quorum.
+    no_quorum_ms: Option<u64>,
+    has_quorum: bool,
+    hold: Hold,
+}
+
+/// What this leader knows about the recovery hold.
+#[derive(Debug, Clone, Default)]
+struct Hold {
+    /// Whether the hold was decided and is not applied yet. It is repeated like the verdicts that caused it.
+    is_pending: bool,
+    /// The last time at which the hold was on. Hosts that were silent then can't set it again.
+    on_ms: Option<u64>,
+    /// Hosts that were down before the outage, and for which the hold does not wait.
+    earlier: BTreeSet<HostId>,
 }
 
 /// An input of the [`LeaseTable`] state machine.
@@ -52,6 +70,13 @@ pub enum LeaseEvent {
     /// The pool state's records of hosts that stopped renewing their leases. Every host feeds this event to its lease
     /// table before each tick and before `BecameLeader`, unless some host of the pool can't decode such records.
     Silences(Vec<(HostId, Silence)>),
+    /// This host's contact with a quorum. The leader feeds this event before each tick.
+    Quorum {
+        /// Age of the last confirmation that a quorum follows this leader.
+        age_ms: u64,
+        /// How long ago this host, in any role, last lacked a quorum for longer than an election takes.
+        since_outage_ms: Option<u64>,
+    },
     /// A periodic timer tick.
     Tick {
         /// All pool members and their states, according to the leader's applied pool state.
@@ -86,6 +111,9 @@ impl LeaseTable {
             heard_ms: BTreeMap::new(),
             declared: BTreeSet::new(),
             silences: Silences::default(),
+            no_quorum_ms: None,
+            has_quorum: true,
+            hold: Hold::default(),
         }
     }
 
@@ -108,9 +136,15 @@ impl LeaseTable {
                 self.silences.observe(now_ms, &state);
                 Vec::new()
             }
+            LeaseEvent::Quorum { age_ms, since_outage_ms } => {
+                self.has_quorum = age_ms < self.suspicion_ms();
+                let ago_ms = if self.has_quorum { since_outage_ms } else { Some(0) };
+                self.no_quorum_ms = self.no_quorum_ms.max(ago_ms.map(|ago_ms| now_ms.saturating_sub(ago_ms)));
+                Vec::new()
+            }
             LeaseEvent::Tick { members, recovery_on_hold } => match self.awake_since(now_ms) {
-                Some(since_ms) => self.tick(now_ms, since_ms, &members, recovery_on_hold),
-                None => Vec::new(),
+                Some(since_ms) if self.has_quorum => self.tick(now_ms, since_ms, &members, recovery_on_hold),
+                _ => Vec::new(),
             },
         }
     }
@@ -150,6 +184,7 @@ impl LeaseTable {
         self.ticked_ms = None;
         self.heard_ms.clear();
         self.declared.clear();
+        self.hold = Hold::default();
         self.silences.retain(|_| false);
     }
 
@@ -206,7 +241,8 @@ impl LeaseTable {
         let mut commands = Vec::new();
         // A new leader declares no more hosts down until it has been leader long enough for every live host to have
         // contacted it.
-        let is_settled = now_ms.saturating_sub(since_ms) >= self.suspicion_ms();
+        let is_settled = now_ms.saturating_sub(since_ms) >= self.suspicion_ms()
+            && self.no_quorum_ms.is_none_or(|at_ms| now_ms.saturating_sub(at_ms) >= self.timing.host_lost_ms);
         let due: Vec<HostId> = members
             .iter()
             .filter(|(host, state)| {
@@ -216,7 +252,14 @@ impl LeaseTable {
             })
             .map(|(host, _)| *host)
             .collect();
-        if !recovery_on_hold && self.too_many_vanished(now_ms, since_ms, members, &due) {
+        if recovery_on_hold {
+            (self.hold.is_pending, self.hold.on_ms) = (false, Some(now_ms));
+        } else if let Some(vanished) = self.vanished_majority(now_ms, since_ms, members, &due) {
+            let earlier =
+                members.iter().filter(|(host, state)| *state == HostState::Lost && !vanished.contains(host));
+            (self.hold.is_pending, self.hold.earlier) = (true, earlier.map(|(host, _)| *host).collect());
+        }
+        if self.hold.is_pending {
             commands.push(LeaseCommand::Propose(Command::Pool(PoolCommand::SetRecoveryHold)));
         }
         for host in due {
@@ -271,15 +314,15 @@ impl LeaseTable {
         silent_ms >= self.suspicion_ms()
     }
 
-    /// Returns whether more than half of the hosts stopped responding within `brake_window_ms` of one of the `due`
-    /// hosts, which are about to be declared down.
-    fn too_many_vanished(
+    /// Returns the hosts that stopped responding within `brake_window_ms` of one of the `due` hosts, which are about to
+    /// be declared down, if they are more than half of all.
+    fn vanished_majority(
         &self,
         now_ms: u64,
         since_ms: u64,
         members: &[(HostId, HostState)],
         due: &[HostId],
-    ) -> bool {
+    ) -> Option<BTreeSet<HostId>> {
         // Count a down host only if it has renewed its lease during this leader's term. One that was down earlier is
         // not part of the same outage.
         let vanished_near = |around_ms: u64| {
@@ -293,12 +336,13 @@ impl LeaseTable {
                 counts && self.is_suspect(now_ms, since_ms, *host) && apart_ms <= self.timing.brake_window_ms
             })
         };
-        due.iter().any(|due| {
-            let around_ms = self.silent_since(*due, since_ms);
+        let is_new =
+            |silent_ms: &u64| self.hold.on_ms.is_none_or(|on_ms| silent_ms + self.suspicion_ms() > on_ms);
+        due.iter().map(|due| self.silent_since(*due, since_ms)).filter(is_new).find_map(|around_ms| {
             let vanished: BTreeSet<HostId> = vanished_near(around_ms).map(|(host, _)| *host).collect();
             let remaining =
                 members.iter().filter(|(host, state)| *state == HostState::Up && !vanished.contains(host));
-            vanished.len() > remaining.count()
+            (vanished.len() > remaining.count()).then_some(vanished)
         })
     }
 
@@ -313,7 +357,7 @@ impl LeaseTable {
 
     fn all_present(&self, now_ms: u64, since_ms: u64, members: &[(HostId, HostState)]) -> bool {
         members.iter().all(|(host, state)| match state {
-            HostState::Lost => false,
+            HostState::Lost => self.hold.earlier.contains(host),
             HostState::Up => self.heard_ms.contains_key(host) && !self.is_suspect(now_ms, since_ms, *host),
             HostState::Joining | HostState::Removed => true,
         })

@@ -32,7 +32,7 @@ use std::fs::{self, File};
 use std::io;
 use std::ops::{Bound, RangeBounds};
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 /// Size of sled's page cache in bytes. It is small because the log is read only at startup and for lagging peers.
@@ -123,6 +123,28 @@ struct Shared {
     durability: Durability,
 }
 
+/// Tests the disk of a Raft log, without keeping the log open.
+#[derive(Clone)]
+pub struct DiskProbe(Weak<Shared>);
+
+impl DiskProbe {
+    /// Makes a small write durable after all earlier ones, and returns whether that succeeded.
+    pub async fn sync(&self) -> bool {
+        let (done, synced) = tokio::sync::oneshot::channel();
+        if let Some(shared) = self.0.upgrade() {
+            let marks = shared.reached.clone();
+            shared.flusher.when_durable(Box::new(move |result| {
+                if !done.is_closed() {
+                    let _ = done.send(result.and_then(|()| marks.rewrite()).is_ok());
+                }
+            }));
+        } else {
+            return false;
+        }
+        synced.await.unwrap_or(false)
+    }
+}
+
 type Result<T, E = StorageError<u64>> = std::result::Result<T, E>;
 
 impl LogStore {
@@ -198,6 +220,21 @@ impl LogStore {
     #[must_use]
     pub fn durability(&self) -> Durability {
         self.shared.durability.clone()
+    }
+
+    #[must_use]
+    pub fn disk_probe(&self) -> DiskProbe {
+        DiskProbe(Arc::downgrade(&self.shared))
+    }
+
+    /// Runs `work` on the blocking pool. Any call of sled may wait for the disk, and the runtime's threads also renew
+    /// the host's lease.
+    async fn blocking<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&Self) -> io::Result<T> + Send + 'static,
+    ) -> io::Result<T> {
+        let store = self.clone();
+        tokio::task::spawn_blocking(move || work(&store)).await?
     }
 
     /// Removes the Raft log entries that remain if a purge was interrupted after it recorded the last purged index.
@@ -362,12 +399,15 @@ impl RaftLogReader<TypeConfig> for LogStore {
         &mut self,
         range: RB,
     ) -> Result<Vec<Entry<TypeConfig>>> {
-        let read = self.read(keys(&range), usize::MAX, usize::MAX);
+        let keys = keys(&range);
+        let read = self.blocking(move |log| log.read(keys, usize::MAX, usize::MAX)).await;
         read.map_err(|e| failed(ErrorSubject::Logs, ErrorVerb::Read, &e))
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<Entry<TypeConfig>>> {
-        let read = self.read(key(start)..key(end), BATCH_ENTRIES_MAX, BATCH_BYTES_MAX);
+        let read = self
+            .blocking(move |log| log.read(key(start)..key(end), BATCH_ENTRIES_MAX, BATCH_BYTES_MAX))
+            .await;
         read.map_err(|e| failed(ErrorSubject::Logs, ErrorVerb::Read, &e))
     }
 }
@@ -389,14 +429,14 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn save_vote(&mut self, vote: &Vote<u64>) -> Result<()> {
-        let began = Instant::now();
-        let saved = match self.put(VOTE, vote) {
-            Ok(()) => self.sync().await,
-            Err(error) => Err(error),
+        let (began, vote) = (Instant::now(), *vote);
+        let saved = async {
+            self.blocking(move |log| log.put(VOTE, &vote)).await?;
+            self.sync().await?;
+            self.shared.durability.took(began.elapsed());
+            self.blocking(move |log| log.shared.reached.voted(vote.leader_id.term)).await
         };
-        self.shared.durability.took(began.elapsed());
-        let saved = saved.and_then(|()| self.shared.reached.voted(vote.leader_id.term));
-        saved.map_err(|e| failed(ErrorSubject::Vote, ErrorVerb::Write, &e))
+        saved.await.map_err(|e| failed(ErrorSubject::Vote, ErrorVerb::Write, &e))
     }
 
     async fn read_vote(&mut self) -> Result<Option<Vote<u64>>> {
@@ -405,7 +445,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     /// Saves the commit index without a sync. Losing it only means that entries are applied again after a restart.
     async fn save_committed(&mut self, committed: Option<LogId<u64>>) -> Result<()> {
-        self.put(COMMITTED, &committed).map_err(|e| failed(ErrorSubject::Store, ErrorVerb::Write, &e))
+        let saved = self.blocking(move |log| log.put(COMMITTED, &committed)).await;
+        saved.map_err(|e| failed(ErrorSubject::Store, ErrorVerb::Write, &e))
     }
 
     async fn read_committed(&mut self) -> Result<Option<LogId<u64>>> {
@@ -423,20 +464,20 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         I: IntoIterator<Item = Entry<TypeConfig>> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
-        let write = || -> io::Result<Option<u64>> {
-            let (mut batch, mut last) = (sled::Batch::default(), None);
-            for entry in entries {
-                last = Some(entry.log_id.index);
-                pieces::insert(&mut batch, &entry, seal(&entry)?);
-            }
-            self.shared.log.apply_batch(batch).map_err(io::Error::other)?;
-            Ok(last)
-        };
-        let last = write().map_err(|e| failed(ErrorSubject::Logs, ErrorVerb::Write, &e))?;
-        let Some(last) = last else {
+        let entries: Vec<_> = entries.into_iter().collect();
+        let Some(last) = entries.last().map(|entry| entry.log_id.index) else {
             callback.log_io_completed(Ok(()));
             return Ok(());
         };
+        self.shared.durability.writing(last);
+        let write = self.blocking(move |store| {
+            let mut batch = sled::Batch::default();
+            for entry in entries {
+                pieces::insert(&mut batch, &entry, seal(&entry)?);
+            }
+            store.shared.log.apply_batch(batch).map_err(io::Error::other)
+        });
+        write.await.map_err(|e| failed(ErrorSubject::Logs, ErrorVerb::Write, &e))?;
         // The callback must not capture the whole log store: dropping its last reference on the flusher thread would
         // make that thread wait for itself.
         let (reached, durability) = (self.shared.reached.clone(), self.shared.durability.clone());
@@ -458,9 +499,9 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         let removed = async {
             // Sync first, so that earlier appends can't raise the high-water mark after it is lowered.
             self.sync().await?;
-            self.shared.reached.before_truncate(log_id.index)?;
+            self.blocking(move |log| log.shared.reached.before_truncate(log_id.index)).await?;
             self.shared.durability.truncated(log_id.index);
-            self.remove(key(log_id.index)..)?;
+            self.blocking(move |log| log.remove(key(log_id.index)..)).await?;
             self.sync().await
         };
         removed.await.map_err(|e| failed(ErrorSubject::Log(log_id), ErrorVerb::Delete, &e))
@@ -468,13 +509,12 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     async fn purge(&mut self, log_id: LogId<u64>) -> Result<()> {
         // Persist the last purged log ID before removing entries; otherwise a crash could leave a gap after that ID.
-        let marked = match self.put(PURGED, &log_id) {
-            Ok(()) => self.sync().await,
-            Err(error) => Err(error),
+        let purged = async {
+            self.blocking(move |log| log.put(PURGED, &log_id)).await?;
+            self.sync().await?;
+            self.shared.durability.reached(log_id.index);
+            self.blocking(move |log| log.remove(..key(log_id.index + 1))).await
         };
-        self.shared.durability.reached(log_id.index);
-        marked
-            .and_then(|()| self.remove(..key(log_id.index + 1)))
-            .map_err(|e| failed(ErrorSubject::Log(log_id), ErrorVerb::Delete, &e))
+        purged.await.map_err(|e| failed(ErrorSubject::Log(log_id), ErrorVerb::Delete, &e))
     }
 }

@@ -37,6 +37,8 @@ struct Data {
     sync_ends: (Option<TestInstant>, Option<TestInstant>),
     /// Tracks which log entries are durable since the simulated node last started.
     durability: Durability,
+    /// Extra time that each sync takes.
+    delay: Duration,
     vote: Option<Vote<u64>>,
     committed: Option<LogId<u64>>,
     purged: Option<LogId<u64>>,
@@ -60,6 +62,10 @@ impl MemoryLog {
         self.data.lock().unwrap()
     }
 
+    pub fn delay_syncs(&self, delay: Duration) {
+        self.data().delay = delay;
+    }
+
     /// Simulates a power loss on the host.
     pub fn crash(&self) {
         let mut data = self.data();
@@ -71,13 +77,13 @@ impl MemoryLog {
     }
 
     /// Simulates a sync of the log, queued behind any sync in progress. The returned future completes when it ends.
-    fn sync(&self) -> TestSleep {
+    pub fn sync(&self) -> TestSleep {
         self.sync_of(&mut self.data())
     }
 
     fn sync_of(&self, data: &mut Data) -> TestSleep {
         let us = rand_of_openraft::Rng::gen_range(&mut TestRuntime::thread_rng(), self.syncs.clone());
-        let (took, now) = (Duration::from_micros(us), <TestInstant as openraft::Instant>::now());
+        let (took, now) = (Duration::from_micros(us) + data.delay, <TestInstant as openraft::Instant>::now());
         let (mut present, mut next) = data.sync_ends;
         if present.is_some_and(|end| end <= now) {
             (present, next) = (next, None);
@@ -158,6 +164,7 @@ impl RaftLogStorage<TypeConfig> for MemoryLog {
         let mut data = self.data();
         data.entries.extend(entries.into_iter().map(|entry| (entry.log_id.index, entry)));
         let last = data.entries.keys().next_back().copied().unwrap_or_default();
+        data.durability.writing(last);
         data.begun += 1;
         let write = data.begun;
         data.in_flight.insert(write, last);

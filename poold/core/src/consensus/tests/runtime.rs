@@ -44,6 +44,11 @@ fn simulated<T>(with: impl FnOnce(&mut Simulation) -> T) -> Option<T> {
     SIMULATION.with_borrow_mut(|simulation| simulation.as_mut().map(with))
 }
 
+/// Returns the simulated time, or CLOCK_BOOTTIME outside a simulation.
+pub fn now() -> Duration {
+    simulated(|simulation| simulation.now).unwrap_or_else(crate::clock::boottime)
+}
+
 /// Runs a scenario to its end on this thread, in simulated time.
 ///
 /// # Panics

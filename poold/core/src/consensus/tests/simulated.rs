@@ -15,28 +15,20 @@
 //! reproduces a history. `RAFT_SEED=17` runs one seed, and `RAFT_SEEDS=200` runs many.
 
 use super::memory_log::{MemoryLog, SyncTimes};
+use super::net::{Net, Network, Node};
 use super::runtime::{TestInstant, TestRuntime, pass, simulate};
-use crate::consensus::durability::{Durability, ReceivedIds};
-use crate::consensus::election::{self, Electorate, PreVote, raft_config};
+use crate::consensus::election::{self, raft_config};
 use crate::consensus::handle::ANSWER_TIMEOUT;
+use crate::consensus::quorum::QuorumProof;
 use crate::consensus::state_store::StateStore;
-use crate::consensus::{Applied, PoolRaft, TypeConfig, heartbeats};
-use openraft::error::{
-    Fatal, NetworkError, RPCError, RaftError, RemoteError, ReplicationClosed, StreamingError, Unreachable,
-};
-use openraft::network::{RPCOption, RaftNetwork, RaftNetworkFactory};
-use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, VoteRequest, VoteResponse,
-};
-use openraft::{
-    AsyncRuntime as _, BasicNode, Config, Instant as _, OptionalSend, Snapshot, SnapshotPolicy, Vote,
-};
+use crate::consensus::step_down::LeaderHealth;
+use crate::consensus::{Applied, PoolRaft, heartbeats};
+use openraft::{AsyncRuntime as _, BasicNode, Config, Instant as _, SnapshotPolicy};
 use pool_state::command::{CreateGroup, GroupCommand, HostFacts, InitPool, PoolCommand};
 use pool_state::state::{GroupRule, GroupStrength};
 use pool_state::{Command, Entry, EntryForm, PoolState, Seed, Timing, features};
 use proto::ByteCount;
 use rand::Rng as _;
-use sim_core::random::Random;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -68,145 +60,6 @@ const CHANGES_MAX: u64 = 600;
 pub(super) const FREE_DISK: SyncTimes = 100..3_000;
 pub(super) const BUSY_DISK: SyncTimes = 700_000..1_300_000;
 
-/// A running Raft node.
-#[derive(Clone)]
-struct Node {
-    raft: PoolRaft,
-    log: Durability,
-}
-
-/// The simulated network between all nodes.
-pub(super) struct Net {
-    rng: Mutex<Random>,
-    nodes: Mutex<BTreeMap<u64, Node>>,
-    /// Pairs of nodes between which all messages are currently dropped, in one direction for each pair.
-    pub(super) cut: Mutex<BTreeSet<(u64, u64)>>,
-}
-
-impl Net {
-    fn roll<T>(&self, with: impl FnOnce(&mut Random) -> T) -> T {
-        with(&mut self.rng.lock().unwrap())
-    }
-
-    /// Simulates a message's transit and returns the receiving node, or `None` if the message is lost.
-    async fn carry(&self, from: u64, to: u64) -> Option<Node> {
-        let (delay_ms, lost) = self.roll(|rng| {
-            let late = rng.random_ratio(1, 20);
-            (if late { rng.random_range(50..600) } else { rng.random_range(0..4) }, rng.random_ratio(3, 100))
-        });
-        // Simulate the network latency.
-        pass(Duration::from_millis(delay_ms)).await;
-        if lost || self.cut.lock().unwrap().contains(&(from, to)) {
-            return None;
-        }
-        self.nodes.lock().unwrap().get(&to).cloned()
-    }
-}
-
-/// One node's factory for simulated connections.
-#[derive(Clone)]
-struct Network {
-    from: u64,
-    net: Arc<Net>,
-    log: Durability,
-}
-
-/// A simulated connection from one node to another.
-struct Peer {
-    from: u64,
-    to: u64,
-    net: Arc<Net>,
-    log: Durability,
-}
-
-impl Electorate for Network {
-    async fn would_vote(&self, voter: u64, _: &str, request: PreVote) -> bool {
-        let Some(there) = self.net.carry(self.from, voter).await else { return false };
-        let loyalty = election::stickiness(&Timing::default()) + there.log.pace() * election::SYNCS_UNTIL_LED;
-        let answer = election::would_vote(&there.raft, voter, loyalty, request).await;
-        self.net.carry(voter, self.from).await.is_some() && answer
-    }
-}
-
-impl RaftNetworkFactory<TypeConfig> for Network {
-    type Network = Peer;
-
-    async fn new_client(&mut self, target: u64, _: &BasicNode) -> Peer {
-        Peer { from: self.from, to: target, net: self.net.clone(), log: self.log.clone() }
-    }
-}
-
-#[derive(Debug, thiserror::Error)]
-#[error("no answer")]
-struct NoAnswer;
-
-impl Peer {
-    /// Simulates a request and its response, either of which may be lost.
-    async fn ask<T, F: Future<Output = Result<T, RaftError<u64>>>>(
-        &self,
-        call: impl FnOnce(Node) -> F,
-    ) -> Result<T, RPCError<u64, BasicNode, RaftError<u64>>> {
-        let no_answer = || RPCError::Unreachable(Unreachable::new(&NoAnswer));
-        let there = self.net.carry(self.from, self.to).await.ok_or_else(no_answer)?;
-        let answer = call(there).await;
-        self.net.carry(self.to, self.from).await.ok_or_else(no_answer)?;
-        answer.map_err(|error| RPCError::RemoteError(RemoteError::new(self.to, error)))
-    }
-}
-
-type Reply<T> = Result<T, RPCError<u64, BasicNode, RaftError<u64>>>;
-
-impl RaftNetwork<TypeConfig> for Peer {
-    async fn append_entries(
-        &mut self,
-        mut rpc: AppendEntriesRequest<TypeConfig>,
-        option: RPCOption,
-    ) -> Reply<AppendEntriesResponse<u64>> {
-        let unreachable = |error: &std::io::Error| RPCError::Unreachable(Unreachable::new(error));
-        let held_back = self.log.hold_back(&mut rpc, option.hard_ttl() / 4).await;
-        let held_back = held_back.map_err(|error| unreachable(&error))?;
-        let received = ReceivedIds::of(&rpc);
-        let answer = self.ask(|there| async move {
-            let answer = there.raft.append_entries(rpc).await?;
-            match answer {
-                AppendEntriesResponse::Success => {
-                    Ok(there.log.acknowledge(&received, option.hard_ttl() / 2).await)
-                }
-                answer => Ok(Ok(answer)),
-            }
-        });
-        match (answer.await?.map_err(|error| unreachable(&error))?, held_back) {
-            (AppendEntriesResponse::Success, Some(last)) => {
-                Ok(AppendEntriesResponse::PartialSuccess(Some(last)))
-            }
-            (answer, _) => Ok(answer),
-        }
-    }
-
-    async fn vote(&mut self, rpc: VoteRequest<u64>, _: RPCOption) -> Reply<VoteResponse<u64>> {
-        self.ask(|there| async move { there.raft.vote(rpc).await }).await
-    }
-
-    async fn full_snapshot(
-        &mut self,
-        vote: Vote<u64>,
-        snapshot: Snapshot<TypeConfig>,
-        cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
-        _: RPCOption,
-    ) -> Result<SnapshotResponse<u64>, StreamingError<TypeConfig, Fatal<u64>>> {
-        let sent = self.ask(|there| async move {
-            there.raft.install_full_snapshot(vote, snapshot).await.map_err(RaftError::Fatal)
-        });
-        tokio::select! {
-            closed = cancel => Err(StreamingError::Closed(closed)),
-            sent = sent => sent.map_err(|error| match error {
-                RPCError::Network(error) => StreamingError::Network(error),
-                error => StreamingError::Network(NetworkError::new(&error)),
-            }),
-        }
-    }
-}
-
 /// The parts of a simulated Raft node that survive its crashes.
 struct Host {
     log: MemoryLog,
@@ -219,6 +72,7 @@ pub(super) struct World {
     pub(super) net: Arc<Net>,
     hosts: BTreeMap<u64, Host>,
     config: Arc<Config>,
+    steps_down: bool,
     pub(super) checks: Arc<Mutex<Checks>>,
 }
 
@@ -244,15 +98,30 @@ fn founding() -> Command {
         ca_cert_pem: "c".to_owned(),
         ca_key_pem: "k".to_owned(),
         feature_level: features::NEWEST,
-        first_host: HostFacts {
-            name: "h1".to_owned(),
-            address: "10.0.0.1:1".to_owned(),
-            public_key: vec![1],
-            cpu_vendor: String::new(),
-            vm_memory: ByteCount(1 << 30),
-            feature_level: features::NEWEST,
-        },
+        first_host: facts(1),
     })))
+}
+
+pub(super) fn facts(number: u8) -> HostFacts {
+    HostFacts {
+        name: format!("h{number}"),
+        address: format!("10.0.0.{number}:1"),
+        public_key: vec![number],
+        cpu_vendor: String::new(),
+        vm_memory: ByteCount(1 << 30),
+        feature_level: features::NEWEST,
+    }
+}
+
+pub(super) fn entry(command: Command) -> Entry {
+    Entry {
+        form: EntryForm::Names,
+        request_id: None,
+        principal: "user-sim".to_owned(),
+        time_ms: 1,
+        seed: Seed([1; 32]),
+        command,
+    }
 }
 
 fn name(number: u64) -> String {
@@ -267,25 +136,31 @@ fn unknown(state: &PoolState, changes: &BTreeSet<u64>) -> Option<u64> {
 
 impl World {
     pub(super) async fn new(seed: u64, syncs: &SyncTimes) -> Self {
+        Self::with(seed, syncs, NODES, true).await
+    }
+
+    /// Creates a pool of at most [`NODES`] nodes. Without `steps_down`, an unhealthy leader stays.
+    pub(super) async fn with(seed: u64, syncs: &SyncTimes, nodes: u64, steps_down: bool) -> Self {
         let config = Config {
             snapshot_policy: SnapshotPolicy::LogsSinceLast(SNAPSHOT_ENTRIES),
             max_in_snapshot_log_to_keep: 0,
             purge_batch_size: 1,
             ..raft_config(&Timing::default())
         };
-        let net = Net { rng: Mutex::new(Random::new(seed)), nodes: Mutex::default(), cut: Mutex::default() };
+        let net = Net::new(seed);
         let host =
             || Host { log: MemoryLog::new(syncs.clone()), dir: tempfile::tempdir().unwrap(), state: None };
         let mut world = Self {
             net: Arc::new(net),
-            hosts: (1..=NODES).map(|id| (id, host())).collect(),
+            hosts: (1..=nodes).map(|id| (id, host())).collect(),
             config: Arc::new(config.validate().unwrap()),
             checks: Arc::default(),
+            steps_down,
         };
-        for id in 1..=NODES {
+        for id in 1..=nodes {
             world.start(id).await;
         }
-        let members: BTreeMap<u64, BasicNode> = (1..=NODES).map(|id| (id, BasicNode::default())).collect();
+        let members: BTreeMap<u64, BasicNode> = (1..=nodes).map(|id| (id, BasicNode::default())).collect();
         world.raft(1).unwrap().initialize(members).await.unwrap();
         // Also check the hosts' state, because the pool may have been initialised even if the proposal timed out.
         let is_founded =
@@ -305,13 +180,22 @@ impl World {
         host.state = Some(state.clone());
         let log = host.log.start();
         store.apply_from(log.clone());
-        let network = Network { from: id, net: self.net.clone(), log: log.clone() };
+        let quorum = QuorumProof::default();
+        let health = LeaderHealth::new(Timing::default(), log.clone(), quorum.clone());
+        let network = Network { from: id, net: self.net.clone(), health: health.clone() };
         let (config, others) = (self.config.clone(), network.clone());
-        let raft = PoolRaft::new(id, config, network, host.log.clone(), store).await.unwrap();
+        let raft = PoolRaft::new(id, config, network.clone(), host.log.clone(), store).await.unwrap();
         TestRuntime::spawn(election::run(raft.clone(), id, Timing::default(), log.clone(), others));
         TestRuntime::spawn(heartbeats::run(raft.clone(), Timing::default(), TestRuntime::sleep));
-        TestRuntime::spawn(follow(id, state, raft.clone(), self.checks.clone()));
-        self.net.nodes.lock().unwrap().insert(id, Node { raft, log });
+        if self.steps_down {
+            TestRuntime::spawn(health.run(raft.clone(), network.clone(), TestRuntime::sleep));
+        }
+        TestRuntime::spawn(follow(id, state.clone(), raft.clone(), self.checks.clone()));
+        self.net
+            .nodes
+            .lock()
+            .unwrap()
+            .insert(id, Node { raft, log, disk: host.log.clone(), quorum, network, state });
     }
 
     pub(super) async fn stop(&mut self, id: u64) {
@@ -324,18 +208,10 @@ impl World {
 
     /// Proposes `command` to each Raft node until it finds the leader, and returns whether the command was
     /// acknowledged. An unacknowledged command may still have been committed.
-    async fn change(&self, command: Command) -> bool {
-        let entry = || Entry {
-            form: EntryForm::Names,
-            request_id: None,
-            principal: "user-sim".to_owned(),
-            time_ms: 1,
-            seed: Seed([1; 32]),
-            command: command.clone(),
-        };
+    pub(super) async fn change(&self, command: Command) -> bool {
         for id in 1..=NODES {
             let Some(raft) = self.raft(id) else { continue };
-            let answer = TestRuntime::timeout(PATIENCE, raft.client_write(entry())).await;
+            let answer = TestRuntime::timeout(PATIENCE, raft.client_write(entry(command.clone()))).await;
             match answer {
                 Ok(Ok(answer)) => return matches!(answer.data, Applied::Entry(Ok(_))),
                 Ok(Err(error)) if error.forward_to_leader().is_some() => {}

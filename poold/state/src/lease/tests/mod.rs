@@ -279,6 +279,64 @@ fn a_leader_that_did_nothing_itself_takes_nobody_for_silent_because_of_it() {
     }
 }
 
+#[test]
+fn every_host_has_the_whole_timeout_again_after_a_loss_of_quorum() {
+    let mut lab = Lab::new(3);
+    lab.seconds(5, &[1, 2, 3]);
+    for second in 1..=40 {
+        lab.table
+            .handle(lab.now_ms + 1_000, LeaseEvent::Quorum { age_ms: second * 1_000, since_outage_ms: None });
+        assert_eq!(lab.seconds(1, &[1]), []);
+    }
+    lab.table.handle(lab.now_ms, LeaseEvent::Quorum { age_ms: 0, since_outage_ms: None });
+    assert_eq!(lab.renew(2), 10_000);
+    assert_eq!(lab.seconds(14, &[1, 2]), []);
+    assert_eq!(lab.seconds(1, &[1, 2]), [lost(3)]);
+}
+
+#[test]
+fn a_new_leader_does_not_continue_a_silence_across_an_outage() {
+    let mut lab = Lab::new(3);
+    let silence = crate::state::Silence { noted_at: 7, silent_ms: 60_000 };
+    lab.table.handle(lab.now_ms, LeaseEvent::Silences(vec![(HostId(3), silence)]));
+    lab.table.handle(lab.now_ms, LeaseEvent::Quorum { age_ms: 0, since_outage_ms: Some(1_000) });
+    assert_eq!(lab.seconds(13, &[1, 2]), []);
+    assert_eq!(lab.seconds(1, &[1, 2]), [lost(3)]);
+}
+
+#[test]
+fn a_renewal_does_not_cancel_the_hold_of_pending_verdicts() {
+    let mut lab = Lab::new(3);
+    let decided = lab.seconds(15, &[1]);
+    assert_eq!(decided[0], Command::Pool(PoolCommand::SetRecoveryHold));
+    assert_eq!(lab.seconds(1, &[1, 2]), decided);
+}
+
+#[test]
+fn a_later_verdict_of_the_same_outage_does_not_undo_ha_resume() {
+    let mut lab = Lab::new(3);
+    lab.seconds(5, &[1, 2, 3]);
+    lab.seconds(5, &[1, 3]);
+    assert_eq!(lab.seconds(10, &[1]), [Command::Pool(PoolCommand::SetRecoveryHold), lost(2)]);
+    lab.set(2, HostState::Lost);
+    lab.recovery_on_hold = true;
+    assert_eq!(lab.seconds(1, &[1]), []);
+    lab.recovery_on_hold = false;
+    assert_eq!(lab.seconds(4, &[1]), [lost(3)]);
+}
+
+#[test]
+fn the_hold_does_not_wait_for_a_host_that_was_down_before() {
+    let mut lab = Lab::new(4);
+    lab.set(4, HostState::Lost);
+    assert_eq!(lab.seconds(15, &[1])[0], Command::Pool(PoolCommand::SetRecoveryHold));
+    lab.recovery_on_hold = true;
+    [2, 3].into_iter().for_each(|host| lab.set(host, HostState::Lost));
+    assert_eq!(lab.seconds(1, &[1]), []);
+    [2, 3].into_iter().for_each(|host| lab.set(host, HostState::Up));
+    assert_eq!(lab.seconds(1, &[1, 2, 3]), [Command::Pool(PoolCommand::HaResume)]);
+}
+
 /// The delay that `tick_delay_ms` returns must skip only ticks at which the lease table would have decided nothing.
 #[test]
 fn a_calm_lasts_until_somebody_could_be_missing() {

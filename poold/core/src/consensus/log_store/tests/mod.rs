@@ -69,7 +69,12 @@ async fn a_disk_that_can_not_sync_ends_raft() {
         StateStore::open(&dir.path().join("snapshots"), pool_state::features::NEWEST).unwrap();
     let [ca_pem, cert_pem, key_pem] = [const { String::new() }; 3];
     let identity = SharedIdentity::new(HostIdentity { ca_pem, cert_pem, key_pem });
-    let network = Network::new(HostClients::new(identity, state), log.durability(), QuorumProof::default());
+    let health = crate::consensus::step_down::LeaderHealth::new(
+        pool_state::Timing::default(),
+        log.durability(),
+        QuorumProof::default(),
+    );
+    let network = Network::new(HostClients::new(HostId(1), identity, state), health);
     let config = Arc::new(openraft::Config::default());
     let raft = PoolRaft::new(1, config, network, log, store).await.unwrap();
     let node = std::collections::BTreeMap::from([(1, openraft::BasicNode::new("here"))]);
