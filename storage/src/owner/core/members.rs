@@ -1,7 +1,7 @@
 //! Membership of the in-sync set (ISR), and the proposals that change it.
 //!
 //! ```text
-//!  out: unreachable too long · new incarnation · lacks writes · stuck · slow or full, if the set is large enough without it
+//!  out: unreachable too long · new incarnation · lacks writes · stuck · lagging, slow or full, if the set is large enough without it
 //!  in:  resynced ──joining: required from here on──▶ proposed ──committed──▶ member
 //!          └ connection lost before it was proposed: not joining   └ outcome unknown: required until it is known
 //!          └ dropped from the volume, or refused again and again: not joining
@@ -117,7 +117,12 @@ impl Owner {
         // evict it.
         let lacks = matches!(peer.state, PeerState::Attached(_) | PeerState::Syncing(_));
         let away = !peer.is_streaming() && self.now >= peer.away_since + EVICT_AFTER;
-        other_life || lacks || away || self.is_stuck(member.store) || self.is_slow(member.store)
+        other_life
+            || lacks
+            || away
+            || self.is_stuck(member.store)
+            || self.is_slow(member.store)
+            || self.is_lagging(member.store)
     }
 
     /// Returns a member to evict from the in-sync set, provided that another healthy member remains.
@@ -190,7 +195,8 @@ impl Owner {
         let can = |store: &StoreId| {
             !proposal.tried.contains(store) && self.peers.get(store).is_some_and(Peer::is_attached)
         };
-        let next = self.nearest_first().into_iter().find(can);
+        // The host of a lagging replica probably has a stalled disk or link, and would let the proposal time out.
+        let next = self.nearest_first().into_iter().filter(|store| !self.is_lagging(*store)).find(can);
         let Some((store, peer)) = next.and_then(|store| self.peers.get(&store).map(|peer| (store, peer)))
         else {
             // Every attached replica has been asked to forward the proposal, so give up, even though it may have been
@@ -344,6 +350,9 @@ impl Owner {
             // A replica that was evicted while connected must be resynced before it can rejoin.
             let is_stray = peer.is_streaming() && !is_needed;
             let is_hopeless = peer.is_live() && !is_needed && (lag > LAG_BYTES_MAX || self.is_stuck(store));
+            // Writes wait for a joining replica, which is not proposed, and so never evicted, until it has caught up.
+            let is_unproposed = peer.joining.as_ref().is_some_and(|it| it.proposed_at.is_none());
+            let is_hopeless = is_hopeless || (is_unproposed && self.is_lagging(store));
             if !is_stray && !is_hopeless {
                 continue;
             }

@@ -27,6 +27,7 @@ mod attach;
 mod copy_queue;
 mod flush_prediction;
 mod io;
+mod lag;
 mod members;
 mod peer;
 mod reads;

@@ -9,6 +9,7 @@
 //! ```
 
 use super::io::{CommandId, Generation};
+use super::lag::Lag;
 use super::resync::{Resync, SyncRequestKind};
 use super::slowness::Slowness;
 use crate::owner::faults::ResyncObstacle;
@@ -116,6 +117,7 @@ pub struct Peer {
     /// Earliest time for the next attachment or resync attempt.
     pub retry_at: Duration,
     pub slowness: Slowness,
+    pub lag: Lag,
     /// Time at which the replica lost its connection; valid only while it has none.
     pub disconnected_at: Duration,
     /// Reason for the last failed attachment or resync; kept until a resync makes progress.
@@ -133,6 +135,7 @@ impl Peer {
             joining: None,
             away_since: now,
             retry_at: now,
+            lag: Lag::default(),
             slowness: Slowness::default(),
             disconnected_at: now,
             obstacle: None,

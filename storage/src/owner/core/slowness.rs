@@ -72,6 +72,7 @@ impl Slowness {
 impl Owner {
     /// Updates the lag tracking of all replicas; called on every tick.
     pub(super) fn update_slowness(&mut self) {
+        self.update_lag();
         let now = self.now;
         let behind: Vec<StoreId> =
             self.peers.keys().copied().filter(|store| self.is_behind(*store)).collect();

@@ -11,6 +11,7 @@ use std::collections::VecDeque;
 use types::{AttachmentSecret, BlockIndex, ByteCount, Incarnation, IsrVersion, VolumeId};
 
 mod joining;
+mod lag;
 mod late;
 mod strangers;
 

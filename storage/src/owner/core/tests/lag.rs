@@ -1,0 +1,33 @@
+//! Tests of replicas that alone hold up a write or flush.
+
+use super::*;
+
+const STALLED: Duration = Duration::from_secs(60);
+
+#[test]
+fn a_stalled_member_leaves_after_three_seconds_if_enough_others_keep_up() {
+    for (delays, evicted) in
+        [([STALLED, ms(1), ms(1)], &[(3, 1)][..]), ([STALLED, STALLED, ms(1)], &[]), ([ms(5_000); 3], &[])]
+    {
+        let mut script = Script::new(2);
+        script.delays = delays;
+        script.run(Duration::from_secs(9));
+        assert_eq!(script.left(), evicted, "{delays:?}");
+    }
+}
+
+#[test]
+fn a_member_that_accepts_writes_but_completes_no_flush_leaves() {
+    let mut script = Script::new(2);
+    script.run(ms(110));
+    let flush = script.command(Command::Flush);
+    let written = script.owner.status().issued;
+    for store in [1, 2].map(StoreId) {
+        let generation = script.owner.peers[&store].generation().unwrap();
+        let response = Response::Watermark { written, durable: written, full: false };
+        script.input(Input::Received { store, generation, response, data: Bytes::new() });
+    }
+    script.run(Duration::from_secs(4));
+    assert_eq!(script.left(), [(3, 3)]);
+    assert!(script.replied.contains(&flush));
+}
