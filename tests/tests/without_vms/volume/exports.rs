@@ -1,9 +1,13 @@
-//! Tests a nightly export script, as administrators of earlier releases run it from cron.
+//! Tests retried exports, and a nightly export script as administrators of earlier releases run it from cron.
 
 use anyhow::Result;
+use proto::v1::{
+    ExportVolumeRequest, RequestMeta, export_volume_part::Part, volume_service_client::VolumeServiceClient,
+};
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::time::Duration;
+use test_clients::api;
 use tests::vms::PROBE_IMAGE;
 use tests::{Pool, binaries::target_dir, in_turn, output, pool::Timing};
 
@@ -54,4 +58,24 @@ fn an_export_script_keeps_a_copy_of_each_volume_for_seven_days() -> Result<()> {
     let restored = today.join("data.qcow2").to_string_lossy().into_owned();
     assert_eq!(pool.json(&["volume", "import", "restored", &restored])?["size_bytes"], 16 << 20);
     Ok(())
+}
+
+#[test]
+fn an_abandoned_export_can_be_retried_with_the_same_request_id() -> Result<()> {
+    let _turn = in_turn();
+    let pool = Pool::builder().hosts(1).start()?;
+    pool.run("volume create data --size 16MiB")?;
+    tokio::runtime::Runtime::new()?.block_on(async {
+        let mut client =
+            VolumeServiceClient::new(api::connect(&pool.admin_config().to_string_lossy()).await?.remove(0));
+        let meta = Some(RequestMeta { request_id: "nightly".to_owned() });
+        let request = ExportVolumeRequest { meta, volume: "data".to_owned(), ..Default::default() };
+        drop(client.export(request.clone()).await?);
+        let (mut parts, mut last) = (client.export(request).await?.into_inner(), None);
+        while let Some(message) = parts.message().await? {
+            last = message.part;
+        }
+        assert!(matches!(last, Some(Part::End(_))), "{last:?}");
+        Ok(())
+    })
 }
