@@ -235,6 +235,7 @@ pub async fn run(mut context: NodeContext, metrics_port: Option<TcpListener>) ->
 
     let mut tasks = JoinSet::new();
     tasks.spawn(lease::run_leader(context.clone(), leader_queue));
+    tasks.spawn(poold_host::health::log_lag::run(context.clone()));
     tasks.spawn(replica.housekeeping());
     tasks.spawn(replica.disks());
     let identity = lease::LeaseIdentity { boot_id, incarnation: replica.incarnation() };
@@ -256,6 +257,7 @@ pub async fn run(mut context: NodeContext, metrics_port: Option<TcpListener>) ->
     if !context.witness {
         tasks.spawn(networks.run(supervisor.clone()));
         tasks.spawn(copies.clone().watch_damage());
+        tasks.spawn(poold_host::health::storage_link::run(context.clone(), supervisor.clone()));
         tasks.spawn(backups.run());
         tasks.spawn(ContainerImages::expire(copies.clone()));
         tasks.spawn(catalogue::keep_updated(copies));

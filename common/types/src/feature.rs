@@ -136,6 +136,10 @@ pub enum Feature {
     Labels,
     /// VMs can be containers, and the pool stores their secrets.
     Containers,
+    /// The pool records impaired hosts, and hosts whose guests run without a lease.
+    HostHealth,
+    /// After a blackout, a VM boots from its flushed writes although the host of a replica stays down.
+    FlushedBoots,
 }
 
 impl Feature {
@@ -203,6 +207,7 @@ impl Feature {
             | Self::Labels
             | Self::Containers
             | Self::Backups => 6,
+            Self::HostHealth | Self::FlushedBoots => 7,
         }
     }
 }

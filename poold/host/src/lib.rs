@@ -15,6 +15,7 @@ pub mod check;
 pub mod containers;
 pub mod evacuation;
 pub mod facts;
+pub mod health;
 pub mod images;
 pub mod lease;
 mod medium;

@@ -19,7 +19,7 @@ use crate::{
         NetworkCommand, TemplateCommand, UserCommand, VmCommand,
     },
     spec::{PciBus, VmSpec, vm::level_of},
-    state::GroupRule,
+    state::{GroupRule, MigrationCause},
 };
 
 pub use types::Feature;
@@ -141,6 +141,10 @@ impl PoolState {
             Command::Migration(MigrationCommand::MigrationDone { record: Some(record), .. }) => {
                 record.memory_proved_fully.then(|| Feature::AccurateStatus.level())
             }
+            Command::Migration(MigrationCommand::QueueMigration {
+                cause: MigrationCause::StorageCutOff,
+                ..
+            }) => Some(Feature::HostHealth.level()),
             Command::Cluster(ClusterCommand::CreateCluster { cpu_profile, .. }) => level_of(*cpu_profile),
             Command::Alert(AlertCommand::SetAlerts { alerts }) => {
                 alerts.values().flatten().filter_map(|alert| alert.kind.level()).max()

@@ -110,6 +110,7 @@ pub const ALL: &[(&str, Source)] = &[
     ("setcap", Debian("libcap2-bin")),
     ("sfdisk", Debian("fdisk")),
     ("skopeo", Debian("skopeo")),
+    ("spin", Debian("spin")),
     ("ssh", Debian("openssh-client")),
     ("ssh-keygen", Debian("openssh-client")),
     ("strip", Debian("binutils")),

@@ -117,6 +117,12 @@ static STEPS: &[Step] = &[
     Step::new("dependencies", "licences and sources of the libraries", dependencies)
         .tools(&["cargo-deny"])
         .full(),
+    Step::new("models", "model checking of the lease and in-sync rules", || {
+        build::run(&mut Command::new(workspace_dir().join("tests/models/check")))
+    })
+    .tools(&["spin"])
+    .background()
+    .full(),
     Step::new("web", "lints, types, unit tests and build of the web console", web::check).full(),
     Step::new("packages", "installs, upgrades and removes the packages", || package::in_short(&programs()))
         .needs(PROGRAMS)
@@ -197,6 +203,11 @@ static STEPS: &[Step] = &[
     Step::new("long-chaos", "faults and operator mistakes mixed", || chaos(&["--people", "--minutes", "10"]))
         .needs(PROGRAMS)
         .long(),
+    Step::new("long-chaos-gray", "a campaign of gray faults with default timing", || {
+        chaos(&["--gray", "--vms", "3", "--minutes", "10"])
+    })
+    .needs(PROGRAMS)
+    .long(),
     Step::new("long-chaos-q35", "a campaign with VMs of both machines", || {
         chaos(&["--q35-vms", "1", "--minutes", "10"])
     })

@@ -65,7 +65,7 @@ impl HostViews {
             store_capacity_bytes: host.store.map_or(0, |store| store.capacity.0),
             huge_memory_bytes: host.huge_memory.0,
             huge_memory_reserved_bytes: reserved.huge_memory.0,
-            problem: problem(host),
+            problem: problem(state, host),
             witness: host.is_witness(),
             disks: state.stores_of(host.id).map(|store| store.name()).collect(),
             storage_address: host.storage_address().to_owned(),
@@ -105,7 +105,7 @@ fn qemu(support: &QemuSupport) -> Option<v1::HostQemu> {
 }
 
 /// Returns why a host can't run VMs. Empty if the host can run them, or is a witness that has finished joining.
-fn problem(host: &Host) -> String {
+fn problem(state: &PoolState, host: &Host) -> String {
     if host.state == HostState::Joining {
         let name = &host.name;
         return format!(
@@ -113,7 +113,13 @@ fn problem(host: &Host) -> String {
              that again"
         );
     }
-    host.problem().filter(|_| !host.is_witness()).unwrap_or_default().to_owned()
+    let impairments = state.impairments.iter().filter(|(id, _)| *id == host.id).map(|(_, it)| it.problem());
+    host.problem()
+        .filter(|_| !host.is_witness())
+        .into_iter()
+        .chain(impairments)
+        .collect::<Vec<_>>()
+        .join("; ")
 }
 
 /// Returns the IP address that a host uses for live migration.

@@ -1,8 +1,9 @@
 //! Lease client: renews this host's lease and forwards its deadline to the VM processes.
 
-use super::LeaderHandle;
+use super::{LeaderHandle, fencing};
 use crate::supervisor::{ProcessKey, ProcessStatus, ProcessView, Supervisor};
 use pool_state::lease::{HostLease, HostLeaseCommand, HostLeaseEvent};
+use pool_state::state::Unfenced;
 use poold_core::clock::{self, boottime, boottime_ns, unix_ms};
 use poold_core::context::NodeContext;
 use poold_core::polling::PollTimer;
@@ -14,7 +15,7 @@ use std::{collections::BTreeSet, time::Duration};
 use tokio::sync::{mpsc, watch};
 
 /// Maximum number of lease renewals in flight. Several are allowed so that a slow response does not delay the next one.
-const RENEWALS_MAX: usize = 4;
+const RENEWALS_MAX: usize = 16;
 
 /// Handle of the lease client. Clones share their state.
 #[derive(Clone)]
@@ -37,10 +38,10 @@ impl LeaseClient {
     }
 
     /// Sends this host's current lease deadline to a newly started VM or volume process, unless the lease has expired.
-    pub async fn pass_on(&self, supervisor: &Supervisor, key: ProcessKey) {
+    pub async fn pass_on(&self, context: &NodeContext, supervisor: &Supervisor, key: ProcessKey) {
         let deadline_ns = *self.deadline_ns.borrow();
         if deadline_ns > boottime_ns() {
-            extend(supervisor, key, deadline_ns, Placement::Unknown).await;
+            extend(context, supervisor, key, deadline_ns, Placement::Unknown).await;
         }
     }
 }
@@ -72,7 +73,8 @@ pub async fn run_client(
 ) {
     tokio::join!(
         renew_task(&context, &supervisor, &leader, &client, &identity),
-        pass_task(&context, &supervisor, &client)
+        pass_task(&context, &supervisor, &client),
+        fencing::run(&context, &supervisor, client.deadline_ns.subscribe())
     );
 }
 
@@ -88,9 +90,10 @@ async fn renew_task(
     let mut ticks = PollTimer::every(Duration::from_millis(timing.lease_renew_ms));
     let (answers, mut answered) = mpsc::channel(RENEWALS_MAX);
     loop {
+        let retry = lease.retry_ns(boottime_ns()).map_or(Duration::MAX, Duration::from_nanos);
         let event = tokio::select! {
             Some(event) = answered.recv() => event,
-            () = ticks.next() => {
+            _ = tokio::time::timeout(retry, ticks.next()) => {
                 lease.renew_on_next_tick();
                 HostLeaseEvent::Tick
             }
@@ -226,7 +229,7 @@ async fn pass_to(
             // A VM process accepts its first lease unconditionally, so grant that lease only after the pool has
             // confirmed the VM's placement.
             if !first || placement == Placement::Confirmed {
-                extend(&supervisor, key, deadline_ns, placement).await;
+                extend(&context, &supervisor, key, deadline_ns, placement).await;
             }
         }
         tokio::select! {
@@ -269,9 +272,18 @@ async fn read_placement(context: &NodeContext, key: ProcessKey) -> Placement {
     }
 }
 
-async fn extend(supervisor: &Supervisor, key: ProcessKey, deadline_ns: u64, placement: Placement) {
+async fn extend(
+    context: &NodeContext,
+    supervisor: &Supervisor,
+    key: ProcessKey,
+    deadline_ns: u64,
+    placement: Placement,
+) {
     let Some(machine) = supervisor.machine(key) else { return };
+    let state = context.consensus.unfiltered();
     let request = ExtendLeaseRequest {
+        unfenced: key.subject.vm().is_some() && state.unfenced.get(&context.host) == Some(&Unfenced::Active),
+        revision: state.revision,
         deadline_boottime_ns: deadline_ns,
         placement_confirmed: placement == Placement::Confirmed,
     };

@@ -1,5 +1,6 @@
 //! The replica server's interface to the pool: attachment checks and proposals.
 
+use crate::health::storage_link::may_evict;
 use poold_core::consensus::{ProposeError, ProposeMeta, ReadError};
 use poold_core::context::NodeContext;
 use proto::{Epoch, StoreId, VolumeId};
@@ -40,6 +41,15 @@ impl PoolAuthority {
     }
 
     async fn decide(&self, proposal: VolumeProposal) -> Result<VolumeView, ProposalError> {
+        let state = self.context.consensus.local();
+        // An outdated proposal goes to the pool, whose answer brings the owner up to date.
+        if let VolumeProposal::RemoveFromIsr { volume, epoch, isr_version, store, .. } = proposal
+            && state.volumes.get(&volume).is_some_and(|it| it.epoch <= epoch && it.isr_version <= isr_version)
+            && !may_evict(&state, self.context.host, volume, store).await
+        {
+            let cause = "this host reaches too few replicas to evict one".to_owned();
+            return Err(ProposalError::Unavailable { cause });
+        }
         let Terms { volume, epoch, isr_version, command } = Terms::of(proposal);
         let meta = ProposeMeta { request_id: None, principal: self.context.host.to_string() };
         let unavailable = |cause: String| ProposalError::Unavailable { cause };

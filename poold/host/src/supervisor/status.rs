@@ -31,6 +31,8 @@ pub struct ProcessStatus {
     pub is_configured: bool,
     /// Lease deadline in nanoseconds on CLOCK_BOOTTIME, or 0 if the process never had a lease or needs none.
     pub lease_deadline_ns: u64,
+    /// Revision as of which the process depends on the lease; `None` if its release always does.
+    pub fenced_revision: Option<u64>,
     /// The certificate that the process presents to its migration peer.
     pub certificate: Option<CertificateFingerprint>,
     /// Status of the most recent migration in which the process was the source or the target.
@@ -81,6 +83,7 @@ impl From<MachineStatus> for ProcessStatus {
             error: message.error,
             is_configured: message.vm_id != 0 || message.volume_id != 0,
             lease_deadline_ns: message.lease_deadline_boottime_ns,
+            fenced_revision: message.fenced_revision,
             certificate: fingerprint(&message.certificate_sha256),
             migration: message.migration.and_then(MigrationStatus::of_message),
             volumes: message.volumes,

@@ -10,6 +10,7 @@ use super::{
     files::{ImageFiles, remove_ejected},
     observe,
 };
+use crate::health::storage_link::unreachable_volume;
 use crate::{
     images::ImageStore,
     lease::LeaseClient,
@@ -199,6 +200,12 @@ impl Executor {
         }
         let workload = state.workload(key.subject).ok_or(ActionError::NotPlaced { key })?;
         check_available(&state, &workload.volumes())?;
+        if let Some(vm) = workload.vm().filter(|vm| state.is_cut_off(vm, self.context.host)) {
+            let problem = state.why_stranded(vm).unwrap_or_default();
+            let relocation = state.relocate_stranded(vm).ok_or(ActionError::NotHere { key, problem })?;
+            return Ok(self.context.try_report(relocation).await?);
+        }
+        self.check_reachable(&state, &workload).await?;
         let files = match workload.vm() {
             Some(vm) if vm.memory_to_load().is_some() => {
                 ImageFiles::for_restore(&self.images, &state, vm.running_spec()).await?
@@ -211,8 +218,21 @@ impl Executor {
         let state = self.networks.settle_addresses(state.clone(), key).await?;
         let workload = state.workload(key.subject).ok_or(ActionError::NotPlaced { key })?;
         self.configure(&state, &workload, key, &machine, files).await?;
-        self.lease.pass_on(&self.supervisor, key).await;
+        self.lease.pass_on(&self.context, &self.supervisor, key).await;
         self.record_status(key, machine.start().await)
+    }
+
+    /// Checks that this host reaches enough replicas of the workload's volumes to activate them.
+    pub(super) async fn check_reachable(
+        &self,
+        state: &PoolState,
+        workload: &Workload<'_>,
+    ) -> Result<(), ActionError> {
+        let Some(volume) = unreachable_volume(state, self.context.host, &workload.volumes()).await else {
+            return Ok(());
+        };
+        let problem = format!("host {} can't reach its replicas", state.host_name(self.context.host));
+        Err(ActionError::Unavailable { volume, problem })
     }
 
     /// Spawns the process, with a tap for each NIC and any cached memory of the VM.

@@ -63,12 +63,13 @@ impl Executor {
         let workload = migrating_workload(state, migration)?;
         let source = migration.source_fingerprint.ok_or_else(|| not_ready("certificate of the source"))?;
         let spec = state.vm(migration.vm)?.running_spec();
+        self.check_reachable(state, &workload).await?;
         let files = ImageFiles::for_restore(&self.images, state, spec).await?;
         // Cached memory is useless if the VM has been switched to q35 since it left this host.
         let kept = self.memory_cache.take(migration.vm).await.filter(|_| spec.pc.is_none());
         let machine = self.spawn(state, &workload, key, kept).await?;
         self.configure(state, &workload, key, &machine, files).await?;
-        self.lease.pass_on(&self.supervisor, key).await;
+        self.lease.pass_on(&self.context, &self.supervisor, key).await;
         let answer = machine.prepare_incoming(migration.id, source).await?;
         self.supervisor.poke(key);
         let fingerprint =

@@ -1,10 +1,10 @@
-//! The alert for a host that is down. A drained host is expected to be switched off, so it raises only a delayed
-//! warning.
+//! The alerts for a host that is impaired or down. A drained host is expected to be switched off, so it raises only a
+//! delayed warning.
 
 use super::Condition;
 use crate::{
     features::Feature,
-    state::{AlertKind, HaPolicy, Host, HostMaintenance, PoolState},
+    state::{AlertKind, HaPolicy, Host, HostMaintenance, Impairment, PoolState},
 };
 
 /// Maximum number of VMs listed by name in a message; further VMs are only counted.
@@ -25,10 +25,14 @@ pub(super) fn of_lost_host(state: &PoolState, host: &Host, now_ms: u64) -> Optio
         return (now_ms >= due_ms).then(|| condition(AlertKind::HostLost, message));
     }
     let mut message = format!("host {name} is down");
-    for (policy, label) in [
-        (HaPolicy::None, "not restarted, since automatic restart is disabled"),
-        (HaPolicy::Restart, "waiting for another host"),
-    ] {
+    let waiting = if state.unfenced.contains(&host.id) {
+        "waiting for `poolctl host confirm-dead`"
+    } else {
+        "waiting for another host"
+    };
+    for (policy, label) in
+        [(HaPolicy::None, "not restarted, since automatic restart is disabled"), (HaPolicy::Restart, waiting)]
+    {
         let vms = state.vms_on(host.id).filter(|vm| vm.ha() == policy);
         let names: Vec<&str> = vms.map(|vm| vm.name.as_str()).collect();
         if !names.is_empty() {
@@ -36,6 +40,16 @@ pub(super) fn of_lost_host(state: &PoolState, host: &Host, now_ms: u64) -> Optio
         }
     }
     Some(condition(AlertKind::HostLost, message))
+}
+
+pub(super) fn of_impairments(state: &PoolState) -> impl Iterator<Item = Condition> {
+    state.impairments.iter().map(|(host, impairment)| {
+        let kind = match impairment {
+            Impairment::LogLags => AlertKind::HostLagging,
+            Impairment::StorageCutOff => AlertKind::StorageCutOff,
+        };
+        Condition::new(kind, host, format!("host {}", state.host_name(*host)), impairment.problem())
+    })
 }
 
 fn listed(names: &[&str]) -> String {

@@ -83,7 +83,7 @@ const fn rule(
 use Severity::{Critical, Warning};
 
 /// All alert rules, in the order of the [`AlertKind`] variants.
-pub const RULES: [Rule; 26] = [
+pub const RULES: [Rule; 28] = [
     rule(
         AlertKind::NoQuorum,
         "no-quorum",
@@ -266,6 +266,20 @@ pub const RULES: [Rule; 26] = [
         "a notification channel does not accept messages; the other channels get this alert",
         "repair the receiver or correct the channel with `poolctl notification set`, then run `poolctl notification test NAME`",
     ),
+    rule(
+        AlertKind::HostLagging,
+        "host-lagging",
+        (Warning, 0),
+        "a host is up but has not followed the Raft log for 10 s; it gets no VMs, and its vote can't commit changes",
+        "check the disk of its data directory and its TCP port: `poolctl host check NAME`",
+    ),
+    rule(
+        AlertKind::StorageCutOff,
+        "storage-cut-off",
+        (Critical, 0),
+        "a host can't reach the other hosts' block stores; its VMs migrate or restart elsewhere",
+        "check its storage link and UDP port: `poolctl host check NAME`",
+    ),
 ];
 
 impl AlertKind {
@@ -371,6 +385,7 @@ fn of_hosts(state: &PoolState, view: &AlertView) -> Vec<Condition> {
     let lost = state.members().filter(|host| host.state == HostState::Lost);
     let mut found: Vec<Condition> =
         lost.filter_map(|host| hosts::of_lost_host(state, host, view.now_ms)).collect();
+    found.extend(hosts::of_impairments(state));
     let pool = format!("pool {}", state.settings.name);
     if state.settings.ha_braked {
         let message = "recovery is on hold, since more than half of the hosts disappeared at once";
@@ -426,6 +441,11 @@ fn of_volume(state: &PoolState, volume: &Volume, view: &AlertView) -> Option<Con
         ));
     }
     let in_sync = state.serving_members(volume).count();
+    if volume.owner.is_some() && in_sync < volume.min_isr() {
+        let message =
+            format!("its writes wait: {in_sync} of {} required replicas are in sync", volume.min_isr());
+        return Some(Condition::new(AlertKind::VolumeDown, volume.id, object, message));
+    }
     let wanted = volume.replicas_wanted as usize;
     // Don't alert on too few in-sync replicas while a replica's host is down or its disk has failed. The host or disk
     // has its own alert, which covers the volume until that replica is replaced.

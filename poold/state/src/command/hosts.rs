@@ -2,7 +2,7 @@
 
 use crate::{
     form::is_default,
-    state::{CertificateFingerprint, Copies, HostAddresses, QemuSupport, StoreSpace},
+    state::{CertificateFingerprint, Copies, HostAddresses, Impairment, QemuSupport, StoreSpace},
 };
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -98,6 +98,12 @@ pub enum HostCommand {
     SetWitness { host: HostId },
     /// Reports a host's support for q35 VMs.
     SetHostQemu { host: HostId, qemu: QemuSupport },
+    /// Reports that a fault of a host has begun or ended.
+    SetImpairment { host: HostId, impairment: Impairment, is_present: bool },
+    /// Begins to turn the fencing of a host's guests off or on, depending on whether the pool would recover them.
+    UpdateFencing { host: HostId },
+    /// Reports that all of a host's VM processes depend on its lease again, as ordered by the entry at `since`.
+    FencingRestored { host: HostId, since: u64 },
 }
 
 /// The properties that a host reports when it joins.

@@ -194,6 +194,10 @@ fn why_not_recovered(state: &PoolState, vm: &Vm, host: &str) -> Vec<String> {
         reasons.push("recovery is on hold: check the hosts, then run `poolctl ha resume`".to_owned());
     } else if state.settings.ha_disarmed {
         reasons.push("recovery is disabled: enable it with `poolctl ha arm`".to_owned());
+    } else if vm.placement.is_some_and(|host| state.unfenced.contains(&host)) {
+        reasons.push(format!(
+            "it may still run there, because recovery was off: make sure that the host is off, then run `poolctl host confirm-dead {host}`"
+        ));
     } else if state.host_for(vm).is_err() {
         reasons.push("no other host can run it".to_owned());
     }

@@ -28,7 +28,9 @@ use crate::{
 };
 use crate::{
     command::{ContainerCommand, NotificationCommand},
-    state::{ChannelTransport, ContainerHealth, ContainerPhase, MailSecurity, WebhookFormat},
+    state::{
+        ChannelTransport, ContainerHealth, ContainerPhase, Impairment, MailSecurity, Unfenced, WebhookFormat,
+    },
 };
 use serde::{Serialize, de::DeserializeOwned};
 use serde_reflection::{ContainerFormat, Format, FormatHolder as _, Registry, Samples, Tracer, TracerConfig};
@@ -165,6 +167,8 @@ fn shared() -> Shapes {
         Holder,
         HostMaintenance,
         HostState,
+        Impairment,
+        Unfenced,
         ListenAddress,
         TransferPurpose,
         MigrationOutcome,

@@ -38,7 +38,9 @@ impl Draft {
             let boots =
                 |vm: &&Vm| !vm.is_reported_running() && !vm.start_cause.is_live() && vm.intent.is_none();
             let vm = self.state.vms.get(&vm).filter(boots)?;
-            self.state.disk_after_power_loss(vm)?;
+            if vm.memory_to_load().is_some() || !self.state.has_only_flushed_writes(volume) {
+                self.state.disk_after_power_loss(vm)?;
+            }
             let (vm, expect_epoch, cause) = (vm.id, vm.epoch, RestartCause::Requested);
             Some(Command::Vm(VmCommand::RestartVm { vm, expect_epoch, cause }))
         };

@@ -104,6 +104,8 @@ pub enum EventKind {
     Backup,
     /// A host's memory is nearly used up.
     HostLowMemory,
+    /// A fault of a host that is up began or ended, or the fencing of its guests changed.
+    HostHealth,
 }
 
 impl EventKind {
@@ -139,6 +141,7 @@ impl EventKind {
             Self::Task => "task.ended",
             Self::HostMaintenanceChanged => "host.duty",
             Self::HostLowMemory => "host.low-memory",
+            Self::HostHealth => "host.health",
             Self::Group => "group.changed",
             Self::Cluster => "cluster.changed",
             Self::Network => "network.changed",

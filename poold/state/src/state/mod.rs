@@ -47,6 +47,7 @@ pub use container::{
 pub use damage::Damage;
 pub use event::{Event, EventKind, EventLog};
 pub use host::disk::{DiskProblem, HostDisk, Store};
+pub use host::health::{Impairment, Unfenced};
 pub use host::qemu::{LibtpmsRelease, QemuSupport};
 pub use host::record::{
     DiskMaintenance, FIRST_HOST, Host, HostAddresses, HostMaintenance, Silence, StartCountedBy, StoreSpace,
@@ -119,6 +120,10 @@ pub struct PoolState {
     /// Hosts that have stopped renewing their leases. They are replicated so that a newly elected leader knows of them.
     #[serde(default, skip_serializing_if = "is_default")]
     pub silences: Table<HostId, Silence>,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub impairments: BTreeSet<(HostId, Impairment)>,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub unfenced: Table<HostId, Unfenced>,
     /// Tokens that authorise a host to join the pool or to replace its key.
     pub tokens: Table<TokenId, Token>,
     pub vms: Table<VmId, Vm>,

@@ -6,7 +6,7 @@
 
 use super::clock::{boot_time, until};
 use super::gate::{Hold, RunGate, Vcpus};
-use super::lease::{BootTime, LeaseCommand, LeaseEvent, LeaseGuard, LeaseState, Placement};
+use super::lease::{BootTime, Fencing, LeaseCommand, LeaseEvent, LeaseGuard, LeaseState, Placement};
 use std::collections::BTreeSet;
 use std::fmt::Display;
 use std::io;
@@ -47,6 +47,7 @@ pub fn holds_of<M: Vcpus + ?Sized>(gate: &SharedGate<M>) -> Option<BTreeSet<Hold
 struct Extension {
     deadline: BootTime,
     placement: Placement,
+    fencing: Fencing,
 }
 
 /// Handle to the fence thread.
@@ -55,6 +56,7 @@ pub struct Fence {
     extensions: Sender<Extension>,
     state: watch::Receiver<LeaseState>,
     deadline_ns: Arc<AtomicU64>,
+    fenced_revision: Arc<AtomicU64>,
 }
 
 impl Fence {
@@ -69,9 +71,16 @@ impl Fence {
         let deadline_ns = Arc::new(AtomicU64::new(if exempt { u64::MAX } else { 0 }));
         let (extensions, inbox) = mpsc::channel();
         let (publish, state) = watch::channel(guard.state());
-        let thread = FenceThread { guard, gate, publish, deadline_ns: deadline_ns.clone() };
+        let fenced_revision = Arc::new(AtomicU64::new(0));
+        let thread = FenceThread {
+            guard,
+            gate,
+            publish,
+            deadline_ns: deadline_ns.clone(),
+            fenced_revision: fenced_revision.clone(),
+        };
         thread::Builder::new().name("fence".to_owned()).spawn(move || thread.run(&inbox))?;
-        Ok(Self { extensions, state, deadline_ns })
+        Ok(Self { extensions, state, deadline_ns, fenced_revision })
     }
 
     /// Returns the shared lease deadline in nanoseconds of CLOCK_BOOTTIME, which the vCPU loops check before entering
@@ -85,16 +94,21 @@ impl Fence {
         *self.state.borrow()
     }
 
+    /// Returns the revision of the latest order to depend on the host's lease, or 0 while fencing is off.
+    pub fn fenced_revision(&self) -> u64 {
+        self.fenced_revision.load(Ordering::SeqCst)
+    }
+
     /// Returns a watch channel with the lease state.
     pub fn watch(&self) -> watch::Receiver<LeaseState> {
         self.state.clone()
     }
 
     /// Forwards a lease deadline from the daemon to the fence thread.
-    pub fn extend(&self, deadline: BootTime, placement: Placement) {
+    pub fn extend(&self, deadline: BootTime, placement: Placement, fencing: Fencing) {
         // Ignore the result: the receiving fence thread lives as long as the process, so the send can't fail before
         // exit.
-        let _ = self.extensions.send(Extension { deadline, placement });
+        let _ = self.extensions.send(Extension { deadline, placement, fencing });
     }
 }
 
@@ -103,6 +117,7 @@ struct FenceThread<M: ?Sized> {
     gate: SharedGate<M>,
     publish: watch::Sender<LeaseState>,
     deadline_ns: Arc<AtomicU64>,
+    fenced_revision: Arc<AtomicU64>,
 }
 
 impl<M: Vcpus + ?Sized> FenceThread<M>
@@ -116,7 +131,11 @@ where
                 None => TICK_MAX,
             };
             let event = match inbox.recv_timeout(wait) {
-                Ok(Extension { deadline, placement }) => LeaseEvent::Extended { deadline, placement },
+                Ok(Extension { deadline, placement, fencing }) => {
+                    let Fencing { revision, is_off } = self.guard.set_fencing(fencing);
+                    self.fenced_revision.store(if is_off { 0 } else { revision }, Ordering::SeqCst);
+                    LeaseEvent::Extended { deadline, placement }
+                }
                 Err(RecvTimeoutError::Timeout) => LeaseEvent::Tick,
                 // All senders have been dropped, which means that the process is exiting.
                 Err(RecvTimeoutError::Disconnected) => return,

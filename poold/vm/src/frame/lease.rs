@@ -11,6 +11,8 @@
 //!  Exempt: never fenced (`ha = none`: the pool never restarts the VM elsewhere automatically).
 //! ```
 //!
+//! While the pool records the host as unfenced, `Held` extends its own deadline.
+//!
 //! Invariants: vCPUs run only in `Exempt`, or in `Held` before its deadline; a deadline never moves back; `Fenced` is
 //! left only by an extension whose sender has just confirmed that placement and epoch still belong to this process.
 //!
@@ -25,6 +27,16 @@ const LATE_GRACE_NS: u64 = 200_000_000;
 /// Upper limit in milliseconds on the time that a vCPU may be given to stop when the lease expires. The pool does not
 /// wait longer.
 pub const FENCE_EXIT_MS_MAX: u64 = 60_000;
+
+/// An unfenced process moves its deadline this far ahead whenever half as much is left.
+const SELF_EXTENSION_NS: u64 = 4_000_000_000;
+
+/// Whether the process depends on its host's lease, as of a revision of the pool state.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct Fencing {
+    pub revision: u64,
+    pub is_off: bool,
+}
 
 /// A point on CLOCK_BOOTTIME, in nanoseconds since boot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -81,23 +93,32 @@ pub enum LeaseCommand {
 pub struct LeaseGuard {
     state: LeaseState,
     fence_exit_ns: u64,
+    fencing: Fencing,
 }
 
 impl LeaseGuard {
     /// Creates a lease guard that holds no lease yet. `fence_exit_ns` is the time that the vCPUs get to stop when a
     /// lease expires, in nanoseconds.
     pub fn new(fence_exit_ns: u64) -> Self {
-        Self { state: LeaseState::Unleased, fence_exit_ns }
+        Self { state: LeaseState::Unleased, fence_exit_ns, fencing: Fencing::default() }
     }
 
     /// Creates a lease guard for a process that needs no lease and so is never fenced.
     pub fn exempt() -> Self {
-        Self { state: LeaseState::Exempt, fence_exit_ns: 0 }
+        Self { state: LeaseState::Exempt, fence_exit_ns: 0, fencing: Fencing::default() }
     }
 
     /// Returns the current lease state.
     pub fn state(&self) -> LeaseState {
         self.state
+    }
+
+    /// Turns fencing off or on, unless a newer order has overtaken this one. Returns the order that applies.
+    pub fn set_fencing(&mut self, fencing: Fencing) -> Fencing {
+        if fencing.revision > self.fencing.revision {
+            self.fencing = fencing;
+        }
+        self.fencing
     }
 
     /// Returns the latest time at which `Tick` must be delivered, or `None` if nothing can expire.
@@ -140,6 +161,12 @@ impl LeaseGuard {
     /// have not stopped in time.
     fn expire(&mut self, now: BootTime) -> Option<LeaseCommand> {
         match self.state {
+            LeaseState::Held { deadline }
+                if self.fencing.is_off && deadline.0.saturating_sub(now.0) < SELF_EXTENSION_NS / 2 =>
+            {
+                self.state = LeaseState::Held { deadline: BootTime(now.0.saturating_add(SELF_EXTENSION_NS)) };
+                None
+            }
             LeaseState::Held { deadline } if now >= deadline => {
                 let on_time = deadline.0.saturating_add(self.fence_exit_ns);
                 let late = now.0.saturating_add(LATE_GRACE_NS);
@@ -167,6 +194,25 @@ mod tests {
         let command = guard.handle(BootTime(0), extended(deadline, Placement::Unknown));
         assert_eq!(command, Some(LeaseCommand::ReleaseVcpus));
         guard
+    }
+
+    #[test]
+    fn an_unfenced_process_runs_until_a_newer_order_and_ignores_older_ones() {
+        let mut guard = held(10_000);
+        let off = Fencing { revision: 5, is_off: true };
+        guard.set_fencing(off);
+        assert_eq!(guard.handle(BootTime(100 * EXIT), LeaseEvent::Tick), None);
+        guard.set_fencing(Fencing { revision: 6, is_off: false });
+        assert!(!guard.set_fencing(off).is_off);
+        let end = BootTime(100 * EXIT + SELF_EXTENSION_NS);
+        assert_eq!(guard.handle(end, LeaseEvent::Tick), Some(LeaseCommand::HoldVcpus));
+        guard.handle(end, LeaseEvent::VcpusStopped);
+        guard.set_fencing(Fencing { revision: 7, is_off: true });
+        assert_eq!(
+            guard.handle(end, extended(u64::MAX, Placement::Unknown)),
+            None,
+            "the VM may run elsewhere"
+        );
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! Main loop and request handling common to VM and volume processes.
 
 use super::clock::boot_time;
-use super::lease::{BootTime, LeaseState, Placement};
+use super::lease::{BootTime, Fencing, LeaseState, Placement};
 use super::state::{Event, reported};
 use super::workload::Workload;
 use crate::request::{GuestShutdownTimeout, Refusal, Reply, Request};
@@ -132,7 +132,11 @@ pub trait Run: Workload {
         if deadline <= boot_time() {
             tracing::warn!("received a lease deadline that has already passed");
         }
-        known.fence.extend(deadline, placement);
+        known.fence.extend(
+            deadline,
+            placement,
+            Fencing { revision: request.revision, is_off: request.unfenced },
+        );
         Ok(())
     }
 
@@ -215,7 +219,9 @@ pub trait Run: Workload {
                 None => self.frame().status.borrow().state.clone(),
             };
             status.epoch = known.key.epoch.0;
-            status.lease_deadline_boottime_ns = deadline_ns(lease);
+            // In this order, the deadline includes every extension that the process gave itself before that revision.
+            status.fenced_revision = Some(known.fence.fenced_revision());
+            status.lease_deadline_boottime_ns = deadline_ns(known.fence.state());
             status.volumes = known.volumes.status();
         }
         self.describe(&mut status);

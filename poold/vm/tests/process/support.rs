@@ -362,7 +362,8 @@ impl VmProcess {
     pub async fn extend_lease(&self, ttl: Duration, placement_confirmed: bool) {
         let deadline = boottime() + ttl;
         let deadline_boottime_ns = u64::try_from(deadline.as_nanos()).unwrap();
-        let request = v1::ExtendLeaseRequest { deadline_boottime_ns, placement_confirmed };
+        let request =
+            v1::ExtendLeaseRequest { deadline_boottime_ns, placement_confirmed, ..Default::default() };
         self.client.clone().extend_lease(request).await.unwrap();
     }
 

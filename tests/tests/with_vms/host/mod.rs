@@ -4,6 +4,7 @@ mod addresses;
 mod cpu_starvation;
 mod disks;
 mod footprint;
+mod gray_failures;
 mod host_check;
 mod keys;
 mod leader_changes;

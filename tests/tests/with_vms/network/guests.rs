@@ -98,7 +98,8 @@ fn guests_on_two_hosts_talk_and_go_on_while_either_moves() -> Result<()> {
 #[test]
 fn a_vm_without_a_lease_is_unplugged_and_a_network_behind_nat_comes_and_goes() -> Result<()> {
     let _turn = in_turn();
-    let pool = pool(1)?;
+    // The guests of a single host need no lease.
+    let pool = pool(2)?;
     let (host, lan) = pool.namespaces(0)?;
     // A guest network must not overlap the hosts' subnet, or traffic for other hosts would be routed to the guests.
     let refused = pool.poolctl(&["net", "create", "lab", "--nat", "10.99.0.0/16"])?;
@@ -133,6 +134,7 @@ fn a_vm_without_a_lease_is_unplugged_and_a_network_behind_nat_comes_and_goes() -
     pool.wait_hosts_up()?;
     wait_for(PATIENCE, "the cable is in again", carrier)?;
     wait_echoes(&pool, "web", 8)?;
+    pool.run("host remove h2")?;
 
     pool.json(&["vm", "stop", "web"])?;
     pool.json(&["vm", "delete", "web"])?;

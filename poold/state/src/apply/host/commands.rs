@@ -32,6 +32,11 @@ impl Change<'_> {
             HostCommand::HostSilent { host, silent_ms } => self.host_silent(*host, *silent_ms),
             HostCommand::HostResponded { host } => self.host_heard(*host),
             HostCommand::SetHostQemu { host, qemu } => self.set_host_qemu(*host, qemu),
+            HostCommand::SetImpairment { host, impairment, is_present } => {
+                self.set_impairment(*host, *impairment, *is_present)
+            }
+            HostCommand::UpdateFencing { host } => self.update_fencing(*host),
+            HostCommand::FencingRestored { host, since } => self.fencing_restored(*host, *since),
             HostCommand::SetWitness { host } => self.set_witness(*host),
             HostCommand::CountStart { host, start, attempt } => self.count_start(*host, *start, *attempt),
             HostCommand::SetHostAddresses { host, addresses } => self.set_host_addresses(*host, addresses),
@@ -58,6 +63,9 @@ pub(crate) fn host_feature(command: &HostCommand) -> Feature {
         HostCommand::SetHostAddresses { .. } => Feature::HostAddresses,
         HostCommand::SetWitness { .. } => Feature::Witnesses,
         HostCommand::SetHostQemu { .. } => Feature::Q35,
+        HostCommand::SetImpairment { .. }
+        | HostCommand::UpdateFencing { .. }
+        | HostCommand::FencingRestored { .. } => Feature::HostHealth,
         _ => Feature::Base,
     }
 }

@@ -205,7 +205,7 @@ impl Change<'_> {
     }
 
     /// Confirms that a host that is down is dead, which allows its VMs without HA to be started elsewhere. VMs with HA
-    /// are recovered without this confirmation.
+    /// need this confirmation only if the host is unfenced.
     pub(crate) fn confirm_dead(&mut self, id: HostId) -> Applied {
         let host = self.state.host(id)?;
         if host.state != HostState::Lost {
@@ -218,6 +218,10 @@ impl Change<'_> {
         self.maintenance_event(id, message);
         for vm in stranded {
             self.abandon_vm(vm, &format!("host {name} is dead; the VM may be started elsewhere"))?;
+        }
+        if self.state.unfenced.contains(&id) {
+            self.state.unfenced.remove(&id);
+            self.finish_stops_of_lost(id)?;
         }
         Ok(Outcome::Host(id))
     }

@@ -213,6 +213,7 @@ impl Change<'_> {
         host.lost_ms = Some(time_ms);
         let (name, is_drained) = (host.name.clone(), host.duty == HostMaintenance::Maintenance);
         self.state.silences.remove(&id);
+        self.state.impairments.retain(|(host, _)| *host != id);
         let message = match is_drained && self.state.has_feature(Feature::AccurateStatus) {
             true => "is off for maintenance",
             false => self
@@ -233,10 +234,12 @@ impl Change<'_> {
     fn vm_lost_its_host(&mut self, id: VmId, host: &str) -> Result<(), Rejection> {
         self.abort_suspend(id, TaskState::Failed { problem: self.state.host_down_text(host) })?;
         let vm = self.state.vm(id)?;
+        let is_fenced =
+            !vm.is_lease_exempt() && vm.placement.is_some_and(|host| !self.state.unfenced.contains(&host));
         match (vm.ha(), vm.desired) {
             // The VM was being stopped. Its host's lease has expired, so it is no longer running, and the stop is
             // complete.
-            (_, Desired::Stopped) if !vm.is_lease_exempt() => return self.finish_stop_of_lost(id),
+            (_, Desired::Stopped) if is_fenced => return self.finish_stop_of_lost(id),
             (HaPolicy::Restart, _) => {}
             (HaPolicy::None, _) => {
                 // At feature level 4, use the older message text, so that old and new hosts compute an identical pool
@@ -335,7 +338,9 @@ impl Change<'_> {
             self.vm_mut(vm)?.home = None;
         }
         self.take_host_from_groups(id)?;
+        self.state.unfenced.remove(&id);
         self.state.silences.remove(&id);
+        self.state.impairments.retain(|(host, _)| *host != id);
         let host = self.host_mut(id)?;
         host.state = HostState::Removed;
         host.lost_ms = None;

@@ -2,6 +2,8 @@
 
 pub(super) mod commands;
 mod disks;
+mod fencing;
+mod impairments;
 mod join_tokens;
 mod maintenance;
 mod membership;

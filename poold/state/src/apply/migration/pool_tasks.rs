@@ -87,6 +87,7 @@ impl Change<'_> {
             MigrationCause::LowMemory => {
                 source.is_some_and(|host| self.state.low_memory_hosts.contains(&host.id))
             }
+            MigrationCause::StorageCutOff => source.is_some_and(|host| self.state.is_cut_off(vm, host.id)),
             MigrationCause::Balance => self.task_runs(TaskKind::PoolBalance),
         }
     }

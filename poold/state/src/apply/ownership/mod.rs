@@ -88,6 +88,9 @@ impl Change<'_> {
         self.record_libtpms(id, host)?;
         let owner = VolumeOwner { holder: Holder::Vm(id), host };
         for volume in volumes {
+            if let EpochStartKind::Cold(_) = beginning {
+                self.give_up_unflushed_writes(volume)?;
+            }
             if let EpochStartKind::Cold(StartCause::Operator) | EpochStartKind::Stored(StartCause::Operator) =
                 beginning
             {
@@ -252,6 +255,26 @@ impl Change<'_> {
         self.readmit_left_out(id)?;
         self.readmit_after_power_loss(id)?;
         self.exclude_lost_replicas(id)
+    }
+
+    /// Lets a booting guest start from the replicas that have lost power, without waiting for one that is down. They
+    /// have every flushed write, and no memory survives that could expect more. `tests/models/in_sync.pml` checks this.
+    fn give_up_unflushed_writes(&mut self, id: VolumeId) -> Result<(), Rejection> {
+        if !self.state.has_only_flushed_writes(self.state.volume(id)?) {
+            return Ok(());
+        }
+        self.readmit_left_out(id)?;
+        let flushed =
+            |member: &IsrMember| member.after_power_loss(self.state.store(member.store)?.incarnation()?);
+        let members = self.state.volume(id)?.isr.iter();
+        let isr = members.map(|member| flushed(member).unwrap_or_else(|| member.clone())).collect();
+        let volume = self.volume_mut(id)?;
+        volume.isr = isr;
+        volume.isr_version = volume.isr_version.next();
+        let object = format!("volume {}", volume.name);
+        let message = "all reachable replicas had lost power: its VM boots with every flushed write, and unflushed ones may be lost";
+        self.event(EventKind::VolumeIsr, object, message.to_owned());
+        Ok(())
     }
 
     /// Re-adds to the in-sync set the replicas that were excluded from an epoch that never started. This is safe

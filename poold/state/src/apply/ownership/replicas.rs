@@ -10,8 +10,8 @@
 //! | down, or no report since a recovery | not known to differ | all writes, or flushed writes |
 //! | any | another log, or the replica is missing from it | none |
 //!
-//! The flushed writes are enough for a booting guest, unless a replica with all writes may still return. For a volume
-//! that has never been opened, every store is up to date, even one that was created later.
+//! The flushed writes are enough for a booting guest. Other owners wait while a replica with all writes may return. For
+//! a volume that has never been opened, every store is up to date, even one that was created later.
 //!
 //! After a pool recovery, no replica is usable until the replica inventory has found the most recent ones.
 
@@ -175,6 +175,18 @@ impl PoolState {
     #[must_use]
     pub fn needs_reopen_after_power_loss(&self, volume: &Volume) -> bool {
         !volume.isr.iter().any(|member| self.is_current(member)) && self.why_unavailable(volume).is_none()
+    }
+
+    /// Returns whether only a booting guest may open the volume: the reachable replicas have lost power, and one that
+    /// may have later, unflushed writes is down.
+    pub(crate) fn has_only_flushed_writes(&self, volume: &Volume) -> bool {
+        let members = self.admissible_members(volume);
+        let has = |status| members.iter().any(|member| self.member_status(volume, member) == status);
+        self.has_feature(Feature::FlushedBoots)
+            && self.inventory_wait_reason(volume).is_none()
+            && has(MemberStatus::Flushed)
+            && has(MemberStatus::Away)
+            && !has(MemberStatus::Serves)
     }
 
     /// Checks that a volume has a replica from which a new owner can start.

@@ -235,11 +235,11 @@ fn a_host_that_is_gone_for_good_can_be_forgotten_when_another_one_has_what_was_f
     let (vm, _) = used_vm(&mut pool);
     serve(&mut pool, hosts[0], "second", "log-0");
     pool.accept(Command::Host(HostCommand::HostLost { host: hosts[1] }));
-    assert_eq!(pool.reject(start(vm, hosts[0])), "VOLUME_UNAVAILABLE");
     let missing = why(&pool, pool.disk(vm).id);
     assert!(missing.contains("h2 is down and may have the only replica with the latest writes"), "{missing}");
     let (host, mode) = (hosts[1], RemoveMode::ConfirmDead);
     pool.accept(Command::Host(HostCommand::RemoveHost { host, mode }));
+    assert_eq!(why(&pool, pool.disk(vm).id), "");
     pool.accept(start(vm, hosts[0]));
     assert!(pool.state.is_current(&pool.disk(vm).isr[0]));
 }
@@ -327,4 +327,46 @@ fn a_volume_that_nobody_has_opened_yet_opens_on_whatever_disks_its_hosts_have_no
     serve(&mut pool, hosts[0], "third", "log-c");
     assert!(why(&pool, volume).contains("is not the one with its replica"), "{}", why(&pool, volume));
     assert_eq!(pool.reject(start(vm, hosts[0])), "VOLUME_UNAVAILABLE");
+}
+
+/// Returns a pool in which the first two hosts have lost power, and the third is down with every write of a VM's disk.
+fn after_blackout(level: u32, prepare: impl FnOnce(&mut Pool, VmId)) -> (Pool, VmId, VolumeId) {
+    let mut pool = Pool::at_level(4, level);
+    pool.hosts().into_iter().for_each(|host| serve(&mut pool, host, "first", &host.to_string()));
+    let (vm, disk) = used_vm(&mut pool);
+    let hosts = in_sync(&pool, disk);
+    prepare(&mut pool, vm);
+    hosts[..2].iter().for_each(|host| serve(&mut pool, *host, "second", &host.to_string()));
+    pool.accept(HostCommand::HostLost { host: hosts[2] }.into());
+    pool.plan();
+    (pool, vm, disk)
+}
+
+#[test]
+fn after_a_blackout_a_guest_boots_without_the_host_that_stays_down() {
+    for place in [0, 2] {
+        let boots = |pool: &mut Pool, vm| _ = pool.start(vm, Some(in_sync(pool, pool.disk(vm).id)[place]));
+        let (mut pool, _, disk) = after_blackout(7, boots);
+        assert_eq!((why(&pool, disk).as_str(), in_sync(&pool, disk).len()), ("", 2));
+        assert!(pool.state.events.iter().any(|event| event.message.contains("unflushed ones may be lost")));
+        assert_eq!(pool.plan(), []);
+        let (older, _, disk) = after_blackout(6, boots);
+        assert!(why(&older, disk).contains("latest writes"));
+    }
+    let (mut pool, vm, disk) = after_blackout(7, |_, _| {});
+    let export =
+        VolumeCommand::ExportVolume { volume: disk, host: in_sync(&pool, disk)[0], key: TransferKey(1) };
+    assert_eq!(pool.reject(export.into()), "VOLUME_UNAVAILABLE");
+    pool.start(vm, None);
+    assert_eq!(why(&pool, disk), "");
+}
+
+#[test]
+fn a_running_guest_waits_for_the_replica_with_its_unflushed_writes() {
+    let (pool, vm, disk) = after_blackout(7, |pool, vm| {
+        let replicas = in_sync(pool, pool.disk(vm).id);
+        pool.start(vm, pool.hosts().into_iter().find(|host| !replicas.contains(host)));
+        pool.runs(vm);
+    });
+    assert!(pool.vm(vm).is_reported_running() && why(&pool, disk).contains("latest writes"));
 }

@@ -12,7 +12,8 @@ use crate::{
     rejection::{ClusterRejection, MemoryRejection, NetworkRejection, PcRejection, Rejection, VmRejection},
     spec::VmSpec,
     state::{
-        Desired, GroupRule, GroupStrength, Host, HostMaintenance, MigrationOptions, PoolState, Store, Vm,
+        Desired, GroupRule, GroupStrength, Host, HostMaintenance, Impairment, MigrationOptions, PoolState,
+        Store, Vm,
     },
 };
 use std::{
@@ -157,15 +158,17 @@ impl PoolState {
             })
     }
 
-    /// Returns why a VM that is due to boot can't do so on its host: the host can't run VMs or lacks the VM's QEMU or one
-    /// of its networks.
+    /// Returns why a VM that is due to boot can't do so on its host: the host can't run VMs or lacks the VM's QEMU, one
+    /// of its networks or the link to its disks.
     #[must_use]
     pub fn why_stranded(&self, vm: &Vm) -> Option<String> {
         let host = vm.placement.and_then(|host| self.hosts.get(&host)).filter(|host| host.is_up())?;
         let is_booting = vm.desired != Desired::Stopped && !vm.is_reported_running() && vm.intent.is_none();
         let missing = || self.missing_networks(&vm.spec, host).first().map(ToString::to_string);
         let qemu = || qemu_obstacles(vm, vm.running_spec(), host).first().map(ToString::to_string);
-        is_booting.then(|| host.problem().map(str::to_owned).or_else(missing).or_else(qemu))?
+        let storage = || self.is_cut_off(vm, host.id).then(|| Impairment::StorageCutOff.problem());
+        is_booting
+            .then(|| host.problem().or_else(storage).map(str::to_owned).or_else(missing).or_else(qemu))?
     }
 
     /// Returns whether a VM is due to boot on a host that can't run it.
@@ -190,6 +193,9 @@ impl PoolState {
             obstacles.push(Rejection::HostOutOfService { host: host.name.clone(), duty });
         }
         obstacles.extend(host_problem_rejection(host).filter(|_| host.is_up()));
+        obstacles.extend(self.impairment_for(vm, host.id).map(|it| {
+            ClusterRejection::HostUnable { host: host.name.clone(), problem: it.problem().to_owned() }.into()
+        }));
         let taken = reserved.get(&host.id).copied().unwrap_or_default();
         let free = ByteCount(host.vm_memory.0.saturating_sub(taken.memory.0));
         let needs = search.needs(vm);

@@ -146,6 +146,9 @@ impl Change<'_> {
         if lost && may_still_run && mode == StopMode::Clean {
             return Err(Rejection::MayStillRun { vm: name, host: self.state.host_name(placement) });
         }
+        if lost {
+            self.state.check_fenced(vm, placement)?;
+        }
         let stopping = vm.desired == Desired::Stopped;
         self.abort_suspend(id, TaskState::Cancelled)?;
         let task = match self.state.vm(id)?.task.filter(|_| stopping) {

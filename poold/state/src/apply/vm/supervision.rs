@@ -252,6 +252,7 @@ impl Change<'_> {
         if vm.desired == Desired::Stopped {
             return Err(Rejection::VmIsStopping { vm: name() });
         }
+        self.state.check_fenced(vm, old)?;
         self.state.check_fits(vm, host)?;
         let vm = self.vm_mut(id)?;
         vm.desired = Desired::Running;

@@ -63,13 +63,17 @@ pub enum AlertKind {
     BackupDamaged,
     /// A notification channel does not accept messages.
     NotificationFailed,
+    /// A host that is up lags behind the Raft log.
+    HostLagging,
+    /// A host that is up can't reach the other hosts' block stores.
+    StorageCutOff,
 }
 
 impl AlertKind {
     /// Returns the feature level that this kind of alert needs, if it is higher than the level that introduced alerts.
     #[must_use]
     pub fn level(self) -> Option<u32> {
-        (self > Self::UnclaimedEnds).then_some(6)
+        (self > Self::UnclaimedEnds).then_some(if self > Self::NotificationFailed { 7 } else { 6 })
     }
 }
 

@@ -1,5 +1,6 @@
 //! Stored state of hosts and their disks.
 
 pub mod disk;
+pub mod health;
 pub mod qemu;
 pub mod record;

@@ -80,6 +80,8 @@ pub enum MigrationCause {
     Balance,
     /// The VM is a container whose host is low on memory.
     LowMemory,
+    /// The VM's host can't reach the replicas of its disks.
+    StorageCutOff,
 }
 
 /// The party that chooses a migration's target host.

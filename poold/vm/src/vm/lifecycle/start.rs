@@ -219,7 +219,7 @@ mod tests {
         assert!(requests.send(Request::Vm(VmRequest::Pause(reply))).await.is_ok());
         let (reply, extended) = oneshot::channel();
         let deadline_boottime_ns = boot_time().0 + 600_000_000_000;
-        let request = v1::ExtendLeaseRequest { deadline_boottime_ns, placement_confirmed: false };
+        let request = v1::ExtendLeaseRequest { deadline_boottime_ns, ..Default::default() };
         assert!(requests.send(Request::ExtendLease(request, reply)).await.is_ok());
         let answers = async {
             let extended = tokio::time::timeout(PATIENCE, extended).await;

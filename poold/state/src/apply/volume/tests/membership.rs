@@ -177,7 +177,7 @@ fn after_a_loss_of_power_everywhere_a_cold_start_takes_the_set_back() {
 
 #[test]
 fn a_recovery_does_not_wait_for_the_replica_of_the_lost_host() {
-    let mut pool = Pool::new(3);
+    let mut pool = Pool::at_level(3, 6);
     let hosts = pool.hosts();
     let vm = pool.running_vm("web", hosts[2], HaPolicy::Restart);
     let volume = pool.disk(vm).id;
@@ -190,8 +190,8 @@ fn a_recovery_does_not_wait_for_the_replica_of_the_lost_host() {
     assert!(pool.disk(vm).isr_version > version);
     let start = VolumeStart { epoch: pool.disk(vm).epoch, start_seq: Sequence(1) };
     pool.accept(Command::Volume(VolumeCommand::RecordVolumeStart { volume, start }));
-    // Take one in-sync host down and power-cycle the other. The VM must not start, because the host that is down may
-    // have the only complete replica.
+    // Take one in-sync host down and power-cycle the other. At level 6 the VM must not start, because the host that is
+    // down may have the only complete replica.
     pool.runs(vm);
     let epoch = pool.epoch(vm);
     pool.accept(Command::Vm(VmCommand::VmStopped { vm, epoch, reason: StopReason::Poweroff }));

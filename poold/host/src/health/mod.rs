@@ -1,0 +1,4 @@
+//! Detects hosts that renew their lease but can't do their work.
+
+pub mod log_lag;
+pub mod storage_link;

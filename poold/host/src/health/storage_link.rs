@@ -1,0 +1,133 @@
+//! Detects that this host is cut off from the other block stores, and moves its VMs away.
+//!
+//! The host blames itself only while two other hosts reach each other. A failed storage switch therefore moves nothing.
+
+use crate::supervisor::Supervisor;
+use futures::{StreamExt as _, stream};
+use pool_state::state::{Host, Impairment};
+use pool_state::{PoolState, command::HostCommand, features::Feature};
+use poold_core::clock::{boottime, pool_ms};
+use poold_core::reach::{Port, Protocol, Reach};
+use poold_core::{context::NodeContext, polling};
+use proto::{HostId, StoreId, VolumeId, v1::AgentReachRequest};
+use rand::seq::SliceRandom as _;
+use std::time::Duration;
+
+const INTERVAL: Duration = Duration::from_secs(3);
+
+/// How long the evidence must last; longer than the ports of a rebooted switch take to return.
+const CUT_OFF_AFTER: Duration = Duration::from_secs(15);
+
+/// Timeout for another host's probe.
+const AGENT_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Number of random hosts that each round probes or asks.
+const PEERS_MAX: usize = 3;
+
+fn is_alive(state: &PoolState, host: &Host) -> bool {
+    host.is_up() && !state.silences.contains(&host.id)
+}
+
+/// Returns whether the block stores of at least `needed` of `hosts` answer, as soon as that is known.
+async fn reaches(hosts: Vec<&Host>, needed: usize) -> bool {
+    let ports = hosts.iter().filter_map(|host| host.storage_address().parse().ok());
+    let mut probes: stream::FuturesUnordered<_> =
+        ports.map(|address| Port { protocol: Protocol::Udp, address }.reach()).collect();
+    let mut open = 0;
+    while open < needed
+        && let Some(reach) = probes.next().await
+    {
+        open += usize::from(reach == Reach::Open);
+    }
+    open >= needed
+}
+
+/// Returns whether the host `me` may forward an owner's eviction of `store`.
+///
+/// It may not if it reaches neither that live host nor enough other replicas to write. The eviction would then gain
+/// nothing, and leave the only in-sync replica behind a broken link.
+pub async fn may_evict(state: &PoolState, me: HostId, volume: VolumeId, store: StoreId) -> bool {
+    let victim = state.store(store).filter(|it| it.is_up() && it.host.id != me && is_alive(state, it.host));
+    let Some((volume, victim)) = state.volumes.get(&volume).zip(victim) else { return true };
+    let others =
+        volume.replicas.iter().filter(|it| **it != store).filter_map(|it| Some(state.store(*it)?.host));
+    let (local, remote): (Vec<&Host>, Vec<&Host>) = others.partition(|host| host.id == me);
+    tokio::select! {
+        true = reaches(remote, volume.min_isr().saturating_sub(local.len())) => true,
+        true = reaches(vec![victim.host], 1) => true,
+        else => false,
+    }
+}
+
+/// Returns the name of a volume that a process on the host `me` could not activate for that reason.
+pub async fn unreachable_volume(state: &PoolState, me: HostId, volumes: &[VolumeId]) -> Option<String> {
+    for volume in volumes.iter().filter_map(|id| state.volumes.get(id)) {
+        for member in &volume.isr {
+            if !may_evict(state, me, volume.id, member.store).await {
+                return Some(volume.name.clone());
+            }
+        }
+    }
+    None
+}
+
+/// Runs until the node stops.
+pub async fn run(context: NodeContext, supervisor: Supervisor) {
+    context.shutdown.run_until_cancelled(watch(&context, &supervisor)).await;
+}
+
+async fn watch(context: &NodeContext, supervisor: &Supervisor) {
+    let (host, impairment) = (context.host, Impairment::StorageCutOff);
+    let mut since = None;
+    loop {
+        polling::next(INTERVAL).await;
+        let state = context.consensus.local();
+        let is_cut_off = state.has_feature(Feature::HostHealth) && is_cut_off(context, &state).await;
+        since = is_cut_off.then(|| since.unwrap_or_else(boottime));
+        let was_present = state.is_impaired(host, impairment);
+        let is_present = since.is_some_and(|since| was_present || boottime() - since >= CUT_OFF_AFTER);
+        if is_present != was_present {
+            context.report(HostCommand::SetImpairment { host, impairment, is_present }.into()).await;
+        }
+        if is_present {
+            move_vms(context, supervisor).await;
+        }
+    }
+}
+
+async fn is_cut_off(context: &NodeContext, state: &PoolState) -> bool {
+    let is_peer = |host: &&Host| host.id != context.host && !host.is_witness() && is_alive(state, host);
+    let mut peers: Vec<&Host> = state.members().filter(is_peer).collect();
+    peers.shuffle(&mut rand::rng());
+    let some = peers[..peers.len().min(PEERS_MAX)].to_vec();
+    if peers.len() < 2 || reaches(some.clone(), 1).await {
+        return false;
+    }
+    let asked: Vec<_> = some.iter().map(|peer| peer_reaches_another(context, peer.id, &peers)).collect();
+    let (reaches_any, answers) = tokio::join!(reaches(peers.clone(), 1), futures::future::join_all(asked));
+    !reaches_any && answers.contains(&true)
+}
+
+async fn peer_reaches_another(context: &NodeContext, peer: HostId, all: &[&Host]) -> bool {
+    let udp: Vec<String> =
+        all.iter().filter(|it| it.id != peer).map(|it| it.storage_address().to_owned()).collect();
+    let count = udp.len();
+    let Ok(mut agent) = context.clients.agent(peer) else { return false };
+    let probed =
+        tokio::time::timeout(AGENT_TIMEOUT, agent.reach(AgentReachRequest { udp, ..Default::default() }));
+    let Ok(Ok(reply)) = probed.await else { return false };
+    reply.get_ref().blocked_udp.len() + reply.get_ref().refused_udp.len() < count
+}
+
+async fn move_vms(context: &NodeContext, supervisor: &Supervisor) {
+    for process in supervisor.processes() {
+        let state = context.consensus.local();
+        let workload =
+            state.workload(process.key.subject).filter(|_| state.may_run(context.host, process.key));
+        let Some((vm, status)) = workload.and_then(|it| it.vm()).zip(process.status) else { continue };
+        let has_unflushed_writes = status.volumes.iter().any(|it| it.issued_seq > it.durable_seq);
+        if let Some(command) = state.escape_storage_cut(vm, has_unflushed_writes, pool_ms()) {
+            context.report(command).await;
+        }
+    }
+}

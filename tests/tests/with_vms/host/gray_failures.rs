@@ -1,0 +1,135 @@
+//! Tests of hosts and links that fail only in part. `cargo xtask chaos --gray` checks the time limits.
+
+use anyhow::{Context as _, Result};
+use test_clients::machine;
+use tests::process::Signal;
+use tests::wait::{PATIENCE, wait_for};
+use tests::{Accelerator, Injection, Network, Pool, Traffic, VmProcess, in_turn, pool::Timing};
+
+/// A guest that writes and flushes about once a second.
+const WRITER: &str = "wss=260K rate=260K light=1 disk=1";
+
+fn start_pool() -> Result<Pool> {
+    let pool = Pool::builder()
+        .network(Network::Namespaces)
+        .timing(Timing::Default)
+        .injection(Injection::Faults)
+        .start()?;
+    wait_for(PATIENCE, "three hosts vote", || Ok(pool.run("pool status")?["voters"][2].is_string()))?;
+    Ok(pool)
+}
+
+fn wait_event(pool: &Pool, text: &str) -> Result<()> {
+    wait_for(PATIENCE, text, || Ok(pool.run("event list")?.to_string().contains(text)))
+}
+
+fn wait_alert(pool: &Pool, name: &str) -> Result<()> {
+    wait_for(PATIENCE, name, || Ok(pool.run("alert list")?.to_string().contains(name)))
+}
+
+/// Waits until the process's deadline has advanced by `seconds` and its guest makes progress, without any pause.
+fn keeps_running(process: &VmProcess, seconds: u64) -> Result<()> {
+    let mut client = machine::connect(process)?;
+    let goal_ns = client.status()?.lease_deadline_boottime_ns + seconds * 1_000_000_000;
+    wait_for(PATIENCE, "the deadline advances", || {
+        let status = client.status()?;
+        assert_eq!(status.state, "running");
+        Ok(status.lease_deadline_boottime_ns >= goal_ns)
+    })?;
+    let before = machine::probe(process)?.beat;
+    wait_for(PATIENCE, "the guest makes progress", || Ok(machine::probe(process)?.beat > before))
+}
+
+#[test]
+fn a_guest_outlasts_a_broken_path_to_the_leader_and_then_the_leaders_stalled_disk() -> Result<()> {
+    let _turn = in_turn();
+    let pool = start_pool()?;
+    let leader = pool.leader()?;
+    let host = pool.host_besides(&[leader.name()])?;
+    pool.start_probe("web", "32MiB", WRITER, Some(host.name()))?;
+    let process = pool.vm_process("web")?;
+    pool.cut_one_way(leader.index(), host.index())?;
+    keeps_running(&process, 8)?;
+    pool.heal()?;
+    pool.wait_in_sync("web-disk", 3, PATIENCE)?;
+
+    leader.inject("disk sync-delay 600000")?;
+    keeps_running(&process, 12)?;
+    wait_alert(&pool, "host-lagging")?;
+    assert_ne!(pool.leader()?.name(), leader.name());
+    leader.inject("disk clear")?;
+    wait_event(&pool, "resolved: it lags")?;
+    assert_eq!(pool.vm_process("web")?, process);
+    Ok(())
+}
+
+#[test]
+fn a_host_without_its_storage_link_evicts_nobody_and_gives_up_its_vms() -> Result<()> {
+    let _turn = in_turn();
+    let pool = start_pool()?;
+    pool.start_probe("web", "32MiB", WRITER, Some("h2"))?;
+    pool.run("vm create idle --vcpus 1 --memory 32MiB --disk 16MiB --kernel probe --cmdline wss=260K,rate=260K,light=1,disk=0")?;
+    pool.start_vm("idle", Some("h2"))?;
+    pool.wait_beats("idle", 1, PATIENCE)?;
+    let before = pool.probe("web")?;
+    pool.cut_traffic(1, Traffic::Storage, "storage")?;
+    wait_alert(&pool, "storage-cut-off")?;
+    wait_for(PATIENCE, "both VMs leave", || {
+        Ok(pool.vm_host("web")? != "h2" && pool.vm_host("idle")? != "h2")
+    })?;
+    let after = pool.wait_probe("web", PATIENCE, "writes again", |now| {
+        now.verified > 0 && now.acked > now.disk_counter
+    })?;
+    assert!(after.errors.is_empty() && after.disk_counter >= before.acked, "{before:?}, then {after:?}");
+    wait_for(PATIENCE, "the idle guest has migrated", || {
+        Ok(pool.items(&["migration", "list"])?.iter().any(|it| it["vm"] == "idle" && it["outcome"] == "done"))
+    })?;
+    pool.lift_filter("storage")?;
+    wait_event(&pool, "resolved: it can't reach")?;
+    pool.wait_in_sync("web-disk", 3, PATIENCE)
+}
+
+/// Starts a diskless guest, and waits until its process ignores the host's lease.
+fn start_unfenced(pool: &Pool, host: &str, options: &str) -> Result<VmProcess> {
+    pool.import_probe()?;
+    pool.run(&format!(
+        "vm create web --vcpus 1 --memory 64MiB --kernel probe --cmdline wss=260K,rate=1M {options}"
+    ))?;
+    pool.start_vm("web", Some(host))?;
+    pool.wait_beats("web", 1, PATIENCE)?;
+    let process = pool.vm_process("web")?;
+    wait_for(PATIENCE, "fencing is off", || {
+        Ok(machine::connect(&process)?.status()?.fenced_revision == Some(0))
+    })?;
+    Ok(process)
+}
+
+#[test]
+fn a_guest_of_a_disarmed_pool_outlives_its_daemon_and_is_recovered_only_once_it_is_fenced() -> Result<()> {
+    let _turn = in_turn();
+    let pool = Pool::builder().timing(Timing::Fast).start()?;
+    let host = pool.host_besides(&[pool.leader()?.name()])?;
+    pool.run("ha disarm")?;
+    let process = start_unfenced(&pool, host.name(), "")?;
+    host.kill9_daemon()?;
+    pool.wait_host_state(host.name(), "lost", PATIENCE)?;
+    pool.run("ha arm")?;
+    keeps_running(&process, 2)?;
+    assert!(pool.run("vm explain web")?.to_string().contains("confirm-dead"));
+
+    host.start_daemon()?;
+    wait_event(&pool, "depend on its lease again")?;
+    host.daemon().context("the daemon runs")?.signal(Signal::SIGSTOP)?;
+    wait_for(PATIENCE, "the VM is recovered", || Ok(pool.vm_host("web")? != host.name()))?;
+    assert_eq!(machine::connect(&process)?.status()?.state, "fenced");
+    Ok(())
+}
+
+#[test]
+fn a_q35_guest_of_a_single_host_outlives_its_daemon() -> Result<()> {
+    let _turn = in_turn();
+    let pool = Pool::builder().hosts(1).qemu(Accelerator::Tcg).timing(Timing::Fast).start()?;
+    let process = start_unfenced(&pool, "h1", "--machine q35")?;
+    pool.host(0).kill9_daemon()?;
+    keeps_running(&process, 5)
+}
