@@ -112,7 +112,7 @@ fn excess(
         _ => None,
     })?;
     let stall =
-        |max_ms| (gap.stall_ms() > max_ms).then(|| format!("completed no write for {} ms", gap.stall_ms()));
+        |max_ms| (gap.stall_ms > max_ms).then(|| format!("completed no write for {} ms", gap.stall_ms));
     let restart = gap.was_restarted.then(|| "was restarted".to_owned());
     let is_hit = is_on_sick_host(gap, faults);
     match faults {
@@ -187,7 +187,7 @@ pub fn effects(observations: &[Observation]) -> BTreeMap<String, Effect> {
         let [only] = faults_during(observations, &gap)[..] else { continue };
         let place = if is_on_sick_host(&gap, &[only]) { ", own host" } else { "" };
         let effect = all.entry(format!("{}{place}", only.fault.kind())).or_default();
-        effect.stall_ms_max = effect.stall_ms_max.max(gap.stall_ms());
+        effect.stall_ms_max = effect.stall_ms_max.max(gap.stall_ms);
         effect.pauses += usize::from(gap.paused_until_ms.is_some());
         effect.restarts += usize::from(gap.was_restarted);
     }
@@ -237,6 +237,21 @@ mod tests {
         assert!(found(&[], 3_000, &reboot()).contains("was restarted"));
         let link = Fault::CutOneWay { victim: Victim::Leader, to: 1, away_ms: 0 };
         assert!(found(&[(link, "host h1")], 3_000, &reboot()).contains("was restarted"));
+    }
+
+    #[test]
+    fn a_stall_ends_with_each_acknowledged_write() {
+        let owner = |at_ms, acknowledged| {
+            let (copy, isr_version) = (copy(1, "h1"), 1);
+            at(
+                at_ms,
+                Seen::Owner { copy, volume: 5, epoch: 1, isr_version, active: true, issued: 9, acknowledged },
+            )
+        };
+        assert_eq!(found(&[], 15_000, &[owner(1_100, 1), owner(8_000, 2)]), "");
+        assert!(
+            found(&[], 15_000, &[owner(1_100, 1), owner(2_000, 2), owner(8_000, 2)]).contains("14000 ms")
+        );
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! What the guests of a run suffered: the times in which none of their writes completed.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::streams;
 use crate::observation::{CopyId, GuestLine, Observation, Part, Seen};
@@ -8,25 +8,20 @@ use crate::observation::{CopyId, GuestLine, Observation, Part, Seen};
 /// Shortest stall that counts as an interruption without a pause or restart.
 const STALL_MS_MIN: u64 = 1_500;
 
-/// The time between two completed writes of a guest.
+/// The time between two reports of a guest that it has completed writes.
 #[derive(Debug, Clone)]
 pub struct Interruption<'a> {
     /// The instance that completed the write before.
     pub copy: &'a CopyId,
     pub from_ms: u64,
     pub to_ms: u64,
+    /// The longest part without a completed write. The guest reports only every eighth; its volume's owner shows the rest.
+    pub stall_ms: u64,
     /// If the instance lost its lease, the time at which the guest ran again.
     pub paused_until_ms: Option<u64>,
     pub was_restarted: bool,
     /// The hosts of the instance and of its migration targets.
     pub hosts: BTreeSet<&'a str>,
-}
-
-impl Interruption<'_> {
-    #[must_use]
-    pub fn stall_ms(&self) -> u64 {
-        self.to_ms - self.from_ms
-    }
 }
 
 /// Returns the interruptions up to the end of the faults.
@@ -61,11 +56,26 @@ fn between<'a>(
     booted: Option<&CopyId>,
 ) -> Option<Interruption<'a>> {
     let (to_ms, hosts) = (to_ms.max(from_ms), BTreeSet::from([copy.host.as_str()]));
-    let mut found =
-        Interruption { copy, from_ms, to_ms, paused_until_ms: None, was_restarted: booted.is_some(), hosts };
+    let mut found = Interruption {
+        copy,
+        from_ms,
+        to_ms,
+        stall_ms: 0,
+        paused_until_ms: None,
+        was_restarted: booted.is_some(),
+        hosts,
+    };
     let later = &observations[observations.partition_point(|it| it.at_ms < from_ms)..];
+    let (mut written_ms, mut counts) = (from_ms, BTreeMap::new());
     for Observation { at_ms, seen } in later.iter().take_while(|it| it.at_ms <= to_ms) {
         match seen {
+            Seen::Owner { copy: own, volume, active: true, acknowledged, .. } if own == copy => {
+                let before = counts.insert(volume, acknowledged);
+                if before.is_some_and(|before| before < acknowledged) {
+                    (found.stall_ms, written_ms) =
+                        (found.stall_ms.max(at_ms.saturating_sub(written_ms)), *at_ms);
+                }
+            }
             Seen::Lease { copy: own, is_fenced: true } if own == copy => found.paused_until_ms = Some(to_ms),
             Seen::Lease { copy: own, is_fenced: false } if own == copy => {
                 found.paused_until_ms = found.paused_until_ms.and(Some(*at_ms));
@@ -78,6 +88,7 @@ fn between<'a>(
             _ => {}
         }
     }
-    (found.was_restarted || found.paused_until_ms.is_some() || found.stall_ms() >= STALL_MS_MIN)
+    found.stall_ms = found.stall_ms.max(to_ms - written_ms);
+    (found.was_restarted || found.paused_until_ms.is_some() || found.stall_ms >= STALL_MS_MIN)
         .then_some(found)
 }
