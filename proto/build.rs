@@ -72,6 +72,7 @@ const JSON_MESSAGES: &[&str] = &[
     "Silence",
     "Snapshot",
     "SshKey",
+    "StopPlan",
     "Task",
     "TaskProgress",
     "Template",

@@ -32,7 +32,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: 'a voter is missing: if one more fails, nothing can be changed and no VM restarts'
+          summary: 'a voter is missing: if one more fails, highly available VMs pause and nothing can be changed'
           description: '`poolctl host list`; bring the host back, or add another one'
       - alert: PoolVmDown
         expr: 'max by (alert) (pool_alerts{alert="vm-down"}) > 0'
@@ -210,3 +210,27 @@ groups:
         annotations:
           summary: 'a notification channel does not accept messages; the other channels get this alert'
           description: 'repair the receiver or correct the channel with `poolctl notification set`, then run `poolctl notification test NAME`'
+      - alert: PoolHostLagging
+        expr: 'max by (alert) (pool_alerts{alert="host-lagging"}) > 0'
+        for: 0s
+        labels:
+          severity: warning
+        annotations:
+          summary: 'a host is up but has not followed the Raft log for 10 s; it gets no VMs, and its vote can''t commit changes'
+          description: 'check the disk of its data directory and its TCP port: `poolctl host check NAME`'
+      - alert: PoolStorageCutOff
+        expr: 'max by (alert) (pool_alerts{alert="storage-cut-off"}) > 0'
+        for: 0s
+        labels:
+          severity: critical
+        annotations:
+          summary: 'a host can''t reach the other hosts'' block stores; its VMs migrate or restart elsewhere'
+          description: 'check its storage link and UDP port: `poolctl host check NAME`'
+      - alert: PoolOutage
+        expr: 'max by (alert) (pool_alerts{alert="outage"}) > 0'
+        for: 0s
+        labels:
+          severity: critical
+        annotations:
+          summary: 'the pool had no quorum for 10 s or more; sent once afterwards, with the guests that paused or restarted'
+          description: 'check these guests, and find the cause in `poolctl event list` and the hosts'' logs'

@@ -246,12 +246,13 @@ pub async fn run(mut context: NodeContext, metrics_port: Option<TcpListener>) ->
     tasks.spawn(evacuation::restore_after_boot(context.clone()));
     tasks.spawn(address_changes::forget(context.clone()));
     tasks.spawn(notifications::run(context.clone()));
+    tasks.spawn(poold_api::monitoring::outages::run(context.clone(), agents.clone()));
     tasks.spawn(balancer::run(context.clone()));
     tasks.spawn(poold_host::containers::run(context.clone(), images.clone()));
     tasks.spawn(alerts::watch(context.clone(), leader.clone(), agents.clone()));
     tasks.spawn(scheduler::run(context.clone()));
     tasks.spawn(check::sweep(context.clone(), checks));
-    tasks.spawn(meter.run(context.shutdown.clone()));
+    tasks.spawn(meter.run(context.consensus.clone(), context.shutdown.clone()));
     // Start the background tasks for networks, volumes and images, except on a witness, which runs no VMs and stores no
     // data.
     if !context.witness {

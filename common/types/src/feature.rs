@@ -140,6 +140,8 @@ pub enum Feature {
     HostHealth,
     /// After a blackout, a VM boots from its flushed writes although the host of a replica stays down.
     FlushedBoots,
+    /// A notification channel records the recipients that refused a message.
+    PartialDeliveries,
 }
 
 impl Feature {
@@ -207,7 +209,7 @@ impl Feature {
             | Self::Labels
             | Self::Containers
             | Self::Backups => 6,
-            Self::HostHealth | Self::FlushedBoots => 7,
+            Self::HostHealth | Self::FlushedBoots | Self::PartialDeliveries => 7,
         }
     }
 }

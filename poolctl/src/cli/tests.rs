@@ -92,6 +92,7 @@ const MANUAL: &[&str] = &[
     "host cordon h1",
     "host uncordon h1",
     "host drain h1",
+    "host ok-to-stop h1 h2",
     "host drain h1 --async",
     "host restore h1",
     "host confirm-dead h1",

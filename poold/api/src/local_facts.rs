@@ -1,6 +1,7 @@
 //! Host-local facts about volumes: this host's replicas, the volumes that its processes have open, and copy operations
 //! in progress.
 
+use poold_core::clock::milliseconds;
 use poold_core::context::NodeContext;
 use poold_core::reach;
 use poold_core::status::detailed;
@@ -141,7 +142,11 @@ impl LocalFacts {
         for (volume, used_bytes) in stores.iter().flat_map(|(_, store)| &store.used_bytes) {
             *replicas.entry(*volume).or_default() += used_bytes;
         }
+        let gap = self.context.consensus.last_gap();
+        let off = if gap.is_since_start { self.meter.time_off() } else { Duration::ZERO };
         AgentFacts {
+            gap_began_ms_ago: milliseconds(gap.began_ago + off),
+            gap_ended_ms_ago: milliseconds(gap.ended_ago),
             store_used_bytes: usage.map_or(0, |usage| usage.used),
             store_capacity_bytes: usage.map_or(0, |usage| usage.capacity),
             damaged: stores.iter().map(|(_, store)| store.repairs.damaged).sum(),

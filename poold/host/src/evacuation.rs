@@ -83,6 +83,13 @@ impl Evacuation {
         let state = self.context.consensus.local();
         stop_in_order(&self.supervisor, &state, |key| self.shut_down(key)).await;
         self.wait_for_placement().await;
+        let (state, voters) = (self.context.consensus.local(), self.context.consensus.voters());
+        if state.members().count() > 1 {
+            let obstacles = pool_state::shutdown::obstacles(&state, &voters, &[self.context.host]);
+            obstacles
+                .into_iter()
+                .for_each(|text| self.report_step(format!("warning: with this host off, {text}")));
+        }
         self.report_step("no VM is left on this host".to_owned());
     }
 
@@ -96,7 +103,7 @@ impl Evacuation {
         let me = self.context.host;
         let mut states = self.context.consensus.watch();
         let state = states.borrow_and_update().clone();
-        if Instant::now() >= deadline || !can_migrate(&state, me) {
+        if Instant::now() >= deadline || !(can_migrate(&state, me) || self.can_hand_over_vote(&state)) {
             return;
         }
         if let Some(before) = state.hosts.get(&me).map(|host| host.duty).filter(|it| IN_SERVICE.contains(it))
@@ -112,6 +119,10 @@ impl Evacuation {
             Err(_) => return self.report_step("no VM can be migrated: the pool has no quorum".to_owned()),
         }
         let mut here = names(&state, me);
+        // If the vote stays, the evacuation warns at its end.
+        let _ =
+            tokio::time::timeout(ACCEPT_TIMEOUT, states.wait_for(|state| !self.can_hand_over_vote(state)))
+                .await;
         loop {
             let state = states.borrow_and_update().clone();
             let left = names(&state, me);
@@ -134,6 +145,15 @@ impl Evacuation {
                 }
             }
         }
+    }
+
+    fn can_hand_over_vote(&self, state: &PoolState) -> bool {
+        let voters = self.context.consensus.voters();
+        // The list is empty while a sole voter hands over.
+        (voters.is_empty() || voters.contains(&self.context.host))
+            && state
+                .members()
+                .any(|it| it.is_up() && IN_SERVICE.contains(&it.duty) && !voters.contains(&it.id))
     }
 
     async fn shut_down(&self, key: ProcessKey) {

@@ -55,6 +55,7 @@ mod rehearsal;
 pub mod rejection;
 pub mod safety;
 pub mod scope;
+pub mod shutdown;
 pub mod spec;
 pub mod state;
 pub mod stored;

@@ -17,3 +17,14 @@ pub fn agreeing<N: PartialEq + From<u8> + Copy>(
 pub fn counted<N: PartialEq + From<u8> + Copy + Display>(count: N, noun: &str) -> String {
     format!("{count} {noun}{}", agreeing(count, "", "s"))
 }
+
+/// Maximum number of names in a message; further ones are only counted.
+const NAMES_MAX: usize = 5;
+
+/// Returns a list of names for a message.
+pub(crate) fn listed(names: &[impl std::borrow::Borrow<str>]) -> String {
+    match names.split_at_checked(NAMES_MAX) {
+        Some((first, rest @ [_, ..])) => format!("{} and {} more", first.join(", "), rest.len()),
+        _ => names.join(", "),
+    }
+}

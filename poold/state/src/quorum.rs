@@ -23,7 +23,7 @@ pub fn warnings(state: &PoolState, voters: &[HostId]) -> Vec<String> {
     }
     let names: Vec<String> = up.iter().map(|host| state.host_name(*host)).collect();
     let names = names.join(" or ");
-    let effect = "no VM is restarted elsewhere and nothing can be changed until it is back";
+    let effect = "highly available VMs pause, no VM is restarted elsewhere and nothing can be changed until it is back";
     vec![if voters.len() == 1 {
         format!(
             "everything depends on host {names}, the only voter: if it fails, {effect}; add a third host, or a witness: \

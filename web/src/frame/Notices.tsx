@@ -7,6 +7,7 @@ import { Strip } from "../ui/Notice.tsx";
 
 /** Interval between searches for a responding host. */
 const ROUND_MS = 5000;
+const LINKS_MAX = 4;
 
 /** Shows a banner when the data is stale or the pool has no quorum. */
 export function Notices() {
@@ -70,6 +71,16 @@ function Disconnected({ sinceMs }: { sinceMs: number }) {
           Switch to {place.host}
         </button>
       )}
+      {/* A probe fails if the browser does not trust the host's certificate yet, but a link lets the user accept it. */}
+      {!place &&
+        currentPass() &&
+        failoverTargets(now().hosts, here)
+          .slice(0, LINKS_MAX)
+          .map(other => (
+            <a key={other.host} className="btn" href={sameRoute(other, "")}>
+              Open {other.host}
+            </a>
+          ))}
     </Strip>
   );
 }

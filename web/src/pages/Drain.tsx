@@ -10,7 +10,7 @@ import { hostPath, isOffForMaintenance, vmPath } from "../display.ts";
 import { useHost, useIsReady, useLive, useTitle } from "../live/index.ts";
 import { copiedPermille } from "../migration/progress.ts";
 import { Command } from "../ui/Command.tsx";
-import { bytes, count, duration, list } from "../ui/format.ts";
+import { bytes, capitalized, count, duration, list } from "../ui/format.ts";
 import { Loading } from "../ui/Notice.tsx";
 import { Bar, Glyph, State } from "../ui/State.tsx";
 import { quoted } from "../ui/shell.ts";
@@ -36,9 +36,16 @@ const useDrainTask = (host: Host) =>
 function DrainDetails({ host }: { host: Host }) {
   const vms = useLive(pool => pool.vms).filter(vm => vm.host === host.name);
   const isActive = host.duty === "active" || host.duty === "cordoned" || !host.duty;
+  // Whether the host may stop depends on the other hosts and on the replicas.
+  const health = useLive(pool =>
+    [
+      ...pool.hosts.map(each => [each.state, each.role, each.problem]),
+      pool.volumes.flatMap(each => each.replicas).filter(each => each.state === "in-sync").length,
+    ].join(),
+  );
   const plan = useQuery(
     signal => client(HostService).planDrain({ ref: host.name }, { signal }),
-    [host.name, host.duty, isActive && vms.map(vm => vm.id)],
+    [host.name, host.duty, isActive && vms.map(vm => vm.id), health],
   );
   // A partial drain ends with the host cordoned. Keep showing its result instead of the plan.
   const [isBegun, setBegun] = useState(false);
@@ -132,11 +139,16 @@ function BlockedVms({ plan }: { plan: DrainPlan }) {
 }
 
 function VolumeImpact({ plan }: { plan: DrainPlan }) {
-  const { volumesShort, volumesUnavailable } = plan;
-  if (volumesShort === 0 && volumesUnavailable.length === 0)
+  const { volumesShort, volumesUnavailable, stopObstacles } = plan;
+  if (volumesShort === 0 && volumesUnavailable.length + stopObstacles.length === 0)
     return <p>All volumes keep all of their replicas.</p>;
   return (
     <>
+      {stopObstacles.map(text => (
+        <p key={text} className="bad">
+          <Glyph tone="bad" /> <Text>{`${capitalized(text)}.`}</Text>
+        </p>
+      ))}
       {volumesUnavailable.length > 0 && (
         <p className="bad">
           <Glyph tone="bad" /> {list(volumesUnavailable)} will be unavailable: the only complete replica is on
@@ -204,7 +216,9 @@ function Progress({ host, plan, vms }: { host: Host; plan: DrainPlan; vms: reado
             {isOffForMaintenance(host)
               ? "Powered off for maintenance."
               : isEmpty
-                ? "You can power off the host now."
+                ? plan.stopObstacles.length > 0
+                  ? "Do not power off the host yet."
+                  : "You can power off the host now."
                 : `${count(vms.length, "VM")} remaining, ${bytes(now)} of memory.`}
           </p>
         </div>

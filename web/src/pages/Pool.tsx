@@ -87,13 +87,15 @@ function Head({ hosts, vms }: { hosts: readonly Host[]; vms: readonly Vm[] }) {
   const up = workers.filter(isUp).length;
   const where = up === workers.length ? count(up, "host") : `${up} of ${count(workers.length, "host")}`;
   const may = useMay();
+  const isStale = useLive(pool => pool.stateAgeMs > 0);
   return (
     <div className="head">
       <div>
         <h1>
+          {isStale && "Last known: "}
           {count(running, "VM")} running on {where}
         </h1>
-        {may("PoolService/HaPlan") && <FailureImpact fail={1} />}
+        {!isStale && may("PoolService/HaPlan") && <FailureImpact fail={1} />}
       </div>
     </div>
   );

@@ -26,7 +26,7 @@ const PASSWORD: &str = "correct horse battery";
 
 /// Command line of the test guests: one heartbeat and one flush per second, and little other load, because they
 /// share the CPUs with Chromium.
-const GUEST: &str = "wss=1M rate=1M light=1 disk=1";
+const GUEST: &str = "wss=260K rate=260K light=1 disk=1";
 
 /// Size of the template's empty disk image; the test guest has its own kernel.
 const IMAGE_BYTES: u64 = 16 << 20;

@@ -2,6 +2,7 @@
 
 mod check;
 pub(crate) mod disk;
+mod stop;
 mod system;
 mod token;
 
@@ -107,6 +108,15 @@ pub enum HostCommand {
         #[arg(long = "async")]
         detach: bool,
     },
+    /// Check whether hosts may be switched off together
+    ///
+    /// Exits with code 4 if the pool would lose its quorum, or a volume would stop accepting writes. The hosts' own VMs
+    /// don't count: drain the hosts first.
+    OkToStop {
+        /// Name or ID of each host
+        #[arg(required = true, value_name = "HOST", value_parser = reference::name)]
+        hosts: Vec<String>,
+    },
     /// Exit maintenance: return a host to service and migrate its VMs back
     #[command(visible_alias = "exit-maintenance")]
     Restore {
@@ -120,7 +130,8 @@ pub enum HostCommand {
     /// Confirm that a host that is down is powered off, so that its VMs can be started elsewhere
     ///
     /// VMs without automatic restart (`--ha none`) need this confirmation, followed by `vm start`. Make sure that the
-    /// host is powered off; otherwise such a VM could run twice.
+    /// host is powered off; otherwise such a VM could run twice. If the host failed while HA was disarmed, all of its
+    /// VMs need it.
     ConfirmDead {
         /// Full name or ID of each host
         #[arg(required = true, value_name = "HOST", value_parser = reference::name)]
@@ -217,8 +228,11 @@ pub async fn run(command: HostCommand, session: &mut Session) -> Result<(), Fail
                 }
                 Ok(())
             };
-            batch::together(session, hosts, begin, end).await
+            batch::together(session, hosts.clone(), begin, end).await?;
+            stop::warn(hosts, session).await;
+            Ok(())
         }
+        HostCommand::OkToStop { hosts } => stop::check(hosts, session).await,
         HostCommand::Restore { hosts, detach } => {
             let begin = async |session: &mut Session, host: String| {
                 Ok((call!(session.client, HostServiceClient, restore, change(host.clone())).await?, host))

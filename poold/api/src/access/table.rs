@@ -89,6 +89,7 @@ pub(super) const PUBLIC: &[(&str, Methods)] = &[
             ("Restore", OPERATE),
             ("ConfirmDead", OPERATE),
             ("PlanDrain", VIEW),
+            ("PlanStop", VIEW),
         ],
     ),
     (

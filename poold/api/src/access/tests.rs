@@ -107,6 +107,7 @@ fn each_role_may_do_what_its_name_says_and_no_more() {
             "HaPlan",
             "BalancePlan",
             "PlanDrain",
+            "PlanStop",
             "PlanCreate",
             "ListSnapshots",
             "ListRepositories",

@@ -479,7 +479,20 @@ impl HostService for HostApi {
         require_user(&request)?;
         let state = self.consensus.fresh().await;
         let host = views::found(state.find_host(&request.get_ref().r#ref))?;
-        Ok(Response::new(plans::drain(&state, host)))
+        Ok(Response::new(plans::drain(&state, &self.consensus.voters(), host)))
+    }
+
+    async fn plan_stop(
+        &self,
+        request: Request<v1::PlanStopRequest>,
+    ) -> Result<Response<v1::StopPlan>, Status> {
+        require_user(&request)?;
+        let state = self.read().await?;
+        let ids = request.get_ref().hosts.iter().map(|name| Ok(views::found(state.find_host(name))?.id));
+        let ids = Vec::from_iter(ids.collect::<Result<std::collections::BTreeSet<_>, Status>>()?);
+        let obstacles = pool_state::shutdown::obstacles(&state, &self.consensus.voters(), &ids);
+        let hosts = ids.iter().map(|id| state.host_name(*id)).collect();
+        Ok(Response::new(v1::StopPlan { hosts, obstacles, revision: state.revision }))
     }
 
     async fn restore(&self, request: Request<v1::HostChangeRequest>) -> Result<Response<v1::Task>, Status> {

@@ -20,6 +20,8 @@ pub struct Observation {
     pub term: u64,
     pub vm_processes: usize,
     pub resident_bytes: u64,
+    /// The latest sample of this host's load.
+    pub load: proto::v1::Figures,
     /// Status of this host's volumes and replicas that is not in the pool state.
     pub facts: AgentFacts,
     /// Number of NBD clients on this host, and number of refused NBD connections.
@@ -76,6 +78,37 @@ fn daemon(page: &mut Page, seen: &Observation) {
     page.gauge("pool_revision", "Last log entry applied at this host.", seen.state.revision);
     page.gauge("pool_host_vm_processes", "VM processes at this host.", seen.vm_processes as u64);
     page.gauge("pool_daemon_resident_bytes", "Resident memory of this daemon.", seen.resident_bytes);
+    page.gauge("pool_raft_sync_microseconds", "Longest recent sync of the Raft log.", seen.load.raft_sync_us);
+    page.gauge(
+        "pool_raft_lag_entries",
+        "Entries that the leader has applied and this host has not.",
+        seen.load.raft_lag_entries,
+    );
+    page.gauge(
+        "pool_host_disk_read_bytes_per_second",
+        "Reads from the physical disks.",
+        seen.load.device_read_bytes_per_s,
+    );
+    page.gauge(
+        "pool_host_disk_written_bytes_per_second",
+        "Writes to the physical disks.",
+        seen.load.device_written_bytes_per_s,
+    );
+    page.gauge(
+        "pool_host_disk_latency_microseconds",
+        "Mean time of a request on the slowest disk.",
+        seen.load.device_latency_us,
+    );
+    page.gauge(
+        "pool_host_network_received_bytes_per_second",
+        "Traffic to the physical interfaces.",
+        seen.load.link_received_bytes_per_s,
+    );
+    page.gauge(
+        "pool_host_network_sent_bytes_per_second",
+        "Traffic from the physical interfaces.",
+        seen.load.link_sent_bytes_per_s,
+    );
     let here = seen.state.vms_on(seen.host);
     page.gauge("pool_host_vms_placed", "VMs that the pool has placed at this host.", count(here));
 }
@@ -216,6 +249,7 @@ mod tests {
 
     fn page() -> String {
         render(&Observation {
+            load: proto::v1::Figures::default(),
             state: Arc::new(PoolState::default()),
             host: HostId(1),
             leads: true,

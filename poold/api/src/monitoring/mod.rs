@@ -3,6 +3,7 @@
 pub mod alerts;
 pub mod events;
 pub mod notifications;
+pub mod outages;
 pub mod silences;
 pub mod tasks;
 pub mod time_series;

@@ -25,7 +25,7 @@ const UNNAMED: &str = "vm-that-is-planned";
 
 /// Plans a drain: where the host's VMs would go, and which volumes would lack replicas while the host is off.
 #[must_use]
-pub fn drain(state: &PoolState, host: &Host) -> DrainPlan {
+pub fn drain(state: &PoolState, voters: &[HostId], host: &Host) -> DrainPlan {
     let plan = state.plan_drain(host.id);
     let name = |vm: VmId| state.vms.get(&vm).map_or_else(|| vm.to_string(), |vm| vm.name.clone());
     let moves = plan.migrations.into_iter().map(|(vm, target)| PlannedMove {
@@ -53,6 +53,7 @@ pub fn drain(state: &PoolState, host: &Host) -> DrainPlan {
         stays: stays.collect(),
         volumes_short,
         volumes_unavailable,
+        stop_obstacles: pool_state::shutdown::obstacles(state, voters, &[host.id]),
         revision: state.revision,
     }
 }

@@ -34,8 +34,9 @@ pub(super) struct Contact {
     /// Time of the last contact with a quorum, in milliseconds on CLOCK_BOOTTIME; 0 if there was none since the daemon
     /// started.
     last_ms: Arc<AtomicU64>,
-    /// The latest gap between two contacts that was at least `silence_max` long.
+    /// The latest gap between two contacts that was at least `silence_max` long, or else that before the first.
     outage: Arc<Mutex<Option<Range<Duration>>>>,
+    pub(super) lag_entries: Arc<AtomicU64>,
     /// Start time of this daemon on CLOCK_BOOTTIME.
     pub(super) started: Duration,
     /// Time without contact after which quorum counts as lost; longer than an election.
@@ -45,13 +46,19 @@ pub(super) struct Contact {
 impl Contact {
     pub(super) fn new(timing: &Timing) -> Self {
         let silence_max = Duration::from_millis(timing.lease_ttl_ms).max(SILENCE_MIN);
-        Self { last_ms: Arc::default(), outage: Arc::default(), started: boottime(), silence_max }
+        Self {
+            last_ms: Arc::default(),
+            outage: Arc::default(),
+            lag_entries: Arc::default(),
+            started: boottime(),
+            silence_max,
+        }
     }
 
     /// Records that a quorum acknowledged the Raft leader at time `at` or later.
     pub(super) fn record(&self, at: Duration) {
         let before = self.last().unwrap_or(self.started);
-        if at >= before + self.silence_max {
+        if self.last().is_none() || at >= before + self.silence_max {
             *lock(&self.outage) = Some(before..at);
         }
         self.last_ms.fetch_max(milliseconds(at), Ordering::Relaxed);

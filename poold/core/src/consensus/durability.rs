@@ -56,6 +56,8 @@ struct Progress {
     waiting: Vec<(Option<u64>, oneshot::Sender<()>)>,
     /// Current estimate of how long a disk sync of the Raft log takes.
     pace: Duration,
+    /// The longest sync since [`Durability::take_slowest`].
+    slowest: Duration,
     /// Time of the last update of `pace`.
     paced_at: Duration,
     /// The last index and the start time of each write that is not durable yet, oldest first.
@@ -136,6 +138,14 @@ impl Durability {
         let mut progress = self.progress();
         progress.pace = time.max(progress.pace() * PACE_KEPT_PERCENT / 100).min(PACE_MAX);
         progress.paced_at = now();
+        progress.slowest = progress.slowest.max(time);
+    }
+
+    /// Returns the longest sync since the last call, including an unfinished one.
+    #[must_use]
+    pub fn take_slowest(&self) -> Duration {
+        let finished = std::mem::take(&mut self.progress().slowest);
+        finished.max(self.stall().unwrap_or_default())
     }
 
     /// Returns the recent sync latency. The estimate rises immediately and decays gradually.

@@ -6,7 +6,7 @@ use super::contact::note;
 use crate::clock::{boottime, pool_ms};
 use pool_state::PoolState;
 use proto::HostId;
-use std::sync::Arc;
+use std::sync::{Arc, atomic::Ordering::Relaxed};
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
@@ -21,6 +21,16 @@ const FIRST_TIMEOUT: Duration = Duration::from_secs(4);
 /// Number of times per `silence_max` period that a host checks for a quorum while it has no other contact with the
 /// leader.
 const PROBES_PER_SILENCE: u32 = 4;
+
+/// A period in which a host reached no quorum.
+#[derive(Debug, Clone, Copy)]
+pub struct Gap {
+    pub began_ago: Duration,
+    /// Zero while the period lasts.
+    pub ended_ago: Duration,
+    /// Whether the period began with the daemon's start.
+    pub is_since_start: bool,
+}
 
 impl Consensus {
     /// Returns a linearizable state if one is available quickly, and the local state otherwise. The age of a stale
@@ -63,10 +73,25 @@ impl Consensus {
     /// Returns how long ago this host last lacked a quorum for longer than an election takes.
     #[must_use]
     pub fn since_outage(&self) -> Option<Duration> {
-        match self.silence() >= self.contact.silence_max {
-            true => Some(Duration::ZERO),
-            false => self.contact.outage().map(|outage| boottime().saturating_sub(outage.end)),
-        }
+        let gap = self.last_gap();
+        let length = gap.began_ago.saturating_sub(gap.ended_ago);
+        (length >= self.contact.silence_max).then_some(gap.ended_ago)
+    }
+
+    /// Returns this host's latest long period without a quorum, or else the one after its start.
+    #[must_use]
+    pub fn last_gap(&self) -> Gap {
+        let (now, contact) = (boottime(), &self.contact);
+        let open = || contact.last().unwrap_or(contact.started)..now;
+        let gap = contact.outage().filter(|_| self.is_in_contact()).unwrap_or_else(open);
+        let (began_ago, ended_ago) = (now.saturating_sub(gap.start), now.saturating_sub(gap.end));
+        Gap { began_ago, ended_ago, is_since_start: gap.start == contact.started }
+    }
+
+    /// Returns how many entries this host had yet to apply at its last lease renewal.
+    #[must_use]
+    pub fn lag_entries(&self) -> u64 {
+        self.contact.lag_entries.load(Relaxed)
     }
 
     /// Returns how much longer this host will count as having quorum if it gets no further answers.
@@ -85,6 +110,7 @@ impl Consensus {
     /// Treats a lease grant as proof of contact with a quorum at time `followed`, when a quorum still followed the
     /// leader. Does so only if this host has caught up with the leader's applied index `applied` (0 if not reported).
     pub fn note_lease(&self, followed: Duration, applied: u64) {
+        self.contact.lag_entries.store(applied.saturating_sub(self.local().revision), Relaxed);
         if applied != 0 && self.local().revision >= applied {
             self.contact.record(followed);
         }

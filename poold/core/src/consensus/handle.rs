@@ -433,6 +433,12 @@ impl Consensus {
             && step_down::can_lead(&self.raft, self.host.0, &self.clients, request, self.disk.sync()).await
     }
 
+    /// Returns the longest sync of the Raft log since the last call.
+    #[must_use]
+    pub fn take_slowest_sync(&self) -> Duration {
+        self.log.take_slowest()
+    }
+
     /// Triggers a state snapshot now, without waiting for the usual number of entries.
     pub async fn take_snapshot(&self) {
         if let Err(error) = self.raft.trigger().snapshot().await {

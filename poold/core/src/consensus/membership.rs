@@ -27,6 +27,9 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// closes such a gap.
 const CAUGHT_UP_LAG: u64 = 64;
 
+/// Time within which a learner must have answered to become a voter; a little more than the heartbeat interval.
+const ANSWERED_WITHIN: Duration = Duration::from_millis(1_200);
+
 /// Timeout after which an unfinished membership change is re-evaluated.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -82,13 +85,17 @@ impl MembershipTask {
         };
         let last = metrics.last_log_index.unwrap_or(0);
         let matched = metrics.replication.clone().unwrap_or_default();
-        let caught_up = matched
+        let caught_up: BTreeSet<HostId> = matched
             .iter()
             .filter(|(_, log)| log.is_some_and(|log| log.index + CAUGHT_UP_LAG >= last))
             .map(|(id, _)| HostId(*id))
             .chain([self.consensus.host_id()])
             .collect();
         drop(metrics);
+        // A joint configuration needs its new voters, so promoting a host that has just died could end the quorum.
+        let since = crate::clock::boottime().saturating_sub(ANSWERED_WITHIN);
+        let caught_up =
+            caught_up.into_iter().filter(|host| self.consensus.has_confirmed(*host, 0, since)).collect();
         let view = VoterView {
             now_ms: crate::clock::pool_ms(),
             voters,

@@ -45,6 +45,7 @@ mod tests;
 
 pub use clients::{ClientError, HostClients};
 pub use contact::with_age;
+pub use fresh::Gap;
 pub use handle::{Consensus, StartError, StartOptions};
 pub use log_store::LogOpenError;
 pub use membership::MembershipTask;

@@ -2,38 +2,44 @@
 
 use proto::v1::Figures;
 
-/// Returns the values of a metrics sample as an array, so that they can be aggregated in one loop.
-fn fields(figures: &Figures) -> [u64; 8] {
+const FIELDS: usize = 15;
+
+/// Returns all fields but `cpu_permille`, which has another type.
+fn wide_fields(figures: &mut Figures) -> [&mut u64; FIELDS - 1] {
     [
-        figures.cpu_permille.into(),
-        figures.memory_bytes,
-        figures.disk_reads_per_s,
-        figures.disk_writes_per_s,
-        figures.disk_read_bytes_per_s,
-        figures.disk_written_bytes_per_s,
-        figures.received_bytes_per_s,
-        figures.sent_bytes_per_s,
+        &mut figures.memory_bytes,
+        &mut figures.disk_reads_per_s,
+        &mut figures.disk_writes_per_s,
+        &mut figures.disk_read_bytes_per_s,
+        &mut figures.disk_written_bytes_per_s,
+        &mut figures.received_bytes_per_s,
+        &mut figures.sent_bytes_per_s,
+        &mut figures.device_read_bytes_per_s,
+        &mut figures.device_written_bytes_per_s,
+        &mut figures.device_latency_us,
+        &mut figures.link_received_bytes_per_s,
+        &mut figures.link_sent_bytes_per_s,
+        &mut figures.raft_sync_us,
+        &mut figures.raft_lag_entries,
     ]
 }
 
-fn figures([cpu, memory, reads, writes, read, written, received, sent]: [u64; 8]) -> Figures {
-    Figures {
-        cpu_permille: u32::try_from(cpu).unwrap_or(u32::MAX),
-        memory_bytes: memory,
-        disk_reads_per_s: reads,
-        disk_writes_per_s: writes,
-        disk_read_bytes_per_s: read,
-        disk_written_bytes_per_s: written,
-        received_bytes_per_s: received,
-        sent_bytes_per_s: sent,
-    }
+/// Returns the values of a metrics sample, so that they can be aggregated in one loop.
+fn fields(mut figures: Figures) -> impl Iterator<Item = u64> {
+    std::iter::once(figures.cpu_permille.into()).chain(wide_fields(&mut figures).map(|field| *field))
+}
+
+fn figures([cpu, rest @ ..]: [u64; FIELDS]) -> Figures {
+    let mut figures = Figures { cpu_permille: u32::try_from(cpu).unwrap_or(u32::MAX), ..Figures::default() };
+    wide_fields(&mut figures).into_iter().zip(rest).for_each(|(field, value)| *field = value);
+    figures
 }
 
 /// Running time-weighted mean and peak of the metrics in an interval.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Aggregate {
-    sums: [u128; 8],
-    peaks: [u64; 8],
+    sums: [u128; FIELDS],
+    peaks: [u64; FIELDS],
     /// Time covered by the samples aggregated so far, in milliseconds.
     pub ms: u64,
 }
@@ -41,10 +47,10 @@ pub struct Aggregate {
 impl Aggregate {
     /// Adds the mean and peak metrics of a sample that spans `ms` milliseconds.
     pub fn add(&mut self, mean: &Figures, peak: &Figures, ms: u64) {
-        for (sum, value) in self.sums.iter_mut().zip(fields(mean)) {
+        for (sum, value) in self.sums.iter_mut().zip(fields(*mean)) {
             *sum += u128::from(value) * u128::from(ms);
         }
-        for (highest, value) in self.peaks.iter_mut().zip(fields(peak)) {
+        for (highest, value) in self.peaks.iter_mut().zip(fields(*peak)) {
             *highest = value.max(*highest);
         }
         self.ms += ms;

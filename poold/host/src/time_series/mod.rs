@@ -8,6 +8,7 @@
 //! Metrics are not part of the pool state: when a host is down, only that host's time series are unavailable.
 
 mod aggregate;
+mod devices;
 mod log;
 mod rates;
 mod store;
@@ -20,9 +21,11 @@ pub use system::{Traffic, traffic};
 
 use crate::network::tap_name;
 use crate::supervisor::Supervisor;
+use devices::Devices;
 use futures::StreamExt as _;
 use pool_state::limits::VM_NICS_MAX;
 use poold_core::clock::pool_ms;
+use poold_core::consensus::Consensus;
 use poold_core::polling::PollTimer;
 use proto::v1::Figures;
 use proto::{ProcessKey, ProcessState, VmId};
@@ -40,6 +43,8 @@ pub const INTERVAL: Duration = Duration::from_secs(5);
 
 /// Subdirectory of the data directory that holds the time series.
 const FOLDER: &str = "figures";
+
+const SYSFS: &str = "/sys";
 
 /// Maximum number of VM processes queried concurrently; each answers on a thread of its own.
 const CONCURRENT_QUERIES_MAX: usize = 16;
@@ -62,13 +67,25 @@ pub struct Meter {
     last: Arc<Mutex<Arc<Frame>>>,
     /// Directory of the time series files.
     folder: PathBuf,
+    time_off: Duration,
 }
 
 impl Meter {
     /// Creates a meter that has no samples yet.
     #[must_use]
     pub fn new(supervisor: Supervisor, data_dir: &Path) -> Self {
-        Self { supervisor, last: Arc::default(), folder: data_dir.join(FOLDER) }
+        let folder = data_dir.join(FOLDER);
+        let files = std::fs::read_dir(&folder).into_iter().flatten().flatten();
+        let newest = files.filter_map(|file| file.metadata().ok()?.modified().ok()).max();
+        let time_off =
+            newest.and_then(|at| at.elapsed().ok()).unwrap_or_default().saturating_sub(INTERVAL / 2);
+        Self { supervisor, last: Arc::default(), folder, time_off }
+    }
+
+    /// Returns about how long no daemon ran before this one, judged by the last stored sample.
+    #[must_use]
+    pub fn time_off(&self) -> Duration {
+        self.time_off
     }
 
     /// Returns the time series of a VM, or of this host, since `since_ms`, in points that are `step_ms` wide. Intervals
@@ -89,12 +106,13 @@ impl Meter {
     }
 
     /// Periodically samples and stores the metrics of this host and its VMs, until the daemon shuts down.
-    pub async fn run(self, shutdown: CancellationToken) {
+    pub async fn run(self, consensus: Consensus, shutdown: CancellationToken) {
         let start = Instant::now();
         let mut ticks = PollTimer::every(INTERVAL);
         let (mut host, mut vms) = (system::host(start.elapsed()), BTreeMap::new());
         let store = Arc::new(Mutex::new(Store::new(self.folder.clone())));
         let mut has_failed = false;
+        let mut devices = Devices::read(Path::new(SYSFS));
         loop {
             tokio::select! {
                 () = ticks.next() => {}
@@ -109,7 +127,12 @@ impl Meter {
             // Skip the sample if no time has passed since the previous one, as on the first tick, which fires
             // immediately.
             if let Some(of_machine) = now.0.since(&host) {
-                let host = of_host(of_machine, rates.values().copied());
+                let time = now.0.at - host.at;
+                let mut host = of_host(of_machine, rates.values().copied());
+                let before = std::mem::replace(&mut devices, Devices::read(Path::new(SYSFS)));
+                devices.add_rates(&before, time, &mut host);
+                host.raft_sync_us = consensus.take_slowest_sync().as_micros().try_into().unwrap_or(u64::MAX);
+                host.raft_lag_entries = consensus.lag_entries();
                 let frame = Arc::new(Frame { time_ms: pool_ms(), host, vms: rates });
                 *self.last.lock().unwrap_or_else(PoisonError::into_inner) = frame.clone();
                 let store = store.clone();

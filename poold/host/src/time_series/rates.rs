@@ -66,6 +66,7 @@ impl Counters {
             disk_written_bytes_per_s: rate(self.written_bytes, before.written_bytes),
             received_bytes_per_s: rate(self.received_bytes, before.received_bytes),
             sent_bytes_per_s: rate(self.sent_bytes, before.sent_bytes),
+            ..Figures::default()
         })
     }
 }

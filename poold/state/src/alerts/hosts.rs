@@ -4,11 +4,10 @@
 use super::Condition;
 use crate::{
     features::Feature,
+    plural::listed,
     state::{AlertKind, HaPolicy, Host, HostMaintenance, Impairment, PoolState},
 };
-
-/// Maximum number of VMs listed by name in a message; further VMs are only counted.
-const NAMES_MAX: usize = 5;
+use std::collections::BTreeSet;
 
 /// Returns the alert condition for a host that was declared down. `now_ms` is Unix time.
 pub(super) fn of_lost_host(state: &PoolState, host: &Host, now_ms: u64) -> Option<Condition> {
@@ -25,6 +24,10 @@ pub(super) fn of_lost_host(state: &PoolState, host: &Host, now_ms: u64) -> Optio
         return (now_ms >= due_ms).then(|| condition(AlertKind::HostLost, message));
     }
     let mut message = format!("host {name} is down");
+    let restarted = restarted_vms(state, host);
+    if !restarted.is_empty() {
+        message = format!("{message}; restarted elsewhere: {}", listed(&restarted));
+    }
     let waiting = if state.unfenced.contains(&host.id) {
         "waiting for `poolctl host confirm-dead`"
     } else {
@@ -42,6 +45,15 @@ pub(super) fn of_lost_host(state: &PoolState, host: &Host, now_ms: u64) -> Optio
     Some(condition(AlertKind::HostLost, message))
 }
 
+/// Returns the names of the VMs that failed with a host and now have another one, as far as the events still show.
+fn restarted_vms<'a>(state: &'a PoolState, host: &Host) -> Vec<&'a str> {
+    let cause = state.host_down_text(&host.name);
+    let failures = state.events.iter().filter(|it| Some(it.time_ms) == host.lost_ms && it.message == cause);
+    let names: BTreeSet<&str> = failures.filter_map(|event| event.object.strip_prefix("vm ")).collect();
+    let elsewhere = state.vms.values().filter(|vm| vm.placement.is_some_and(|now| now != host.id));
+    elsewhere.map(|vm| vm.name.as_str()).filter(|name| names.contains(name)).collect()
+}
+
 pub(super) fn of_impairments(state: &PoolState) -> impl Iterator<Item = Condition> {
     state.impairments.iter().map(|(host, impairment)| {
         let kind = match impairment {
@@ -50,13 +62,6 @@ pub(super) fn of_impairments(state: &PoolState) -> impl Iterator<Item = Conditio
         };
         Condition::new(kind, host, format!("host {}", state.host_name(*host)), impairment.problem())
     })
-}
-
-fn listed(names: &[&str]) -> String {
-    match names.split_at_checked(NAMES_MAX) {
-        Some((first, rest @ [_, ..])) => format!("{} and {} more", first.join(", "), rest.len()),
-        _ => names.join(", "),
-    }
 }
 
 #[cfg(test)]
@@ -111,6 +116,10 @@ mod tests {
         assert_eq!(
             about_h2(&pool, pool.now_ms)[0].message,
             "host h2 is down; not restarted, since automatic restart is disabled: logs; waiting for another host: web"
+        );
+        pool.plan();
+        assert!(
+            about_h2(&pool, pool.now_ms)[0].message.contains("down; restarted elsewhere: web; not restarted")
         );
         assert_eq!(super::listed(&["a", "b", "c", "d", "e", "f", "g"]), "a, b, c, d, e and 2 more");
     }

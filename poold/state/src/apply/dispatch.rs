@@ -5,7 +5,7 @@ use super::{
     template, vm, volume,
 };
 use crate::{
-    command::{AlertCommand, Command, ImageCommand, PoolCommand, TemplateCommand},
+    command::{AlertCommand, Command, ImageCommand, NotificationCommand, PoolCommand, TemplateCommand},
     features::Feature,
     rejection::Rejection,
     state::PoolState,
@@ -53,6 +53,7 @@ impl Command {
             Self::Pool(command) => admin::commands::pool_feature(command),
             Self::User(command) => admin::commands::user_feature(command),
             Self::Govern(command) => admin::commands::governance_feature(command),
+            Self::Notification(NotificationCommand::EndPartialDelivery { .. }) => Feature::PartialDeliveries,
             Self::Notification(_) => Feature::Notifications,
             Self::Alert(_) => Feature::Alerts,
             Self::Container(_) => Feature::Containers,

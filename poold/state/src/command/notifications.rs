@@ -38,4 +38,10 @@ pub enum NotificationCommand {
     DeleteSilence {
         id: u64,
     },
+    /// Ends a delivery that only some of its recipients accepted.
+    EndPartialDelivery {
+        name: String,
+        id: String,
+        problem: String,
+    },
 }

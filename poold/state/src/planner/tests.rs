@@ -351,3 +351,16 @@ fn a_witness_gives_its_vote_to_a_host_that_can_take_it() {
     pool.accept(Command::Host(HostCommand::HostLost { host: hosts[3] }));
     assert_eq!(next(&pool, &hosts[..3]), ids(&hosts[..3]), "nobody can take it");
 }
+
+#[test]
+fn a_drained_voter_hands_over_its_vote_to_a_healthy_host() {
+    for (count, voters, after) in [(2, 1, 1..2), (3, 3, 0..3), (4, 3, 1..4)] {
+        let mut pool = Pool::new(count);
+        let hosts = pool.hosts();
+        pool.accept(HostCommand::DrainHost { host: hosts[0] }.into());
+        assert_eq!(next(&pool, &hosts[..voters]), ids(&hosts[after.clone()]), "{count} hosts");
+        assert_eq!(next(&pool, &hosts[after.clone()]), ids(&hosts[after]), "the result is stable");
+        pool.accept(HostCommand::HostSilent { host: hosts[count - 1], silent_ms: 1 }.into());
+        assert_eq!(next(&pool, &hosts[..voters]), ids(&hosts[..voters]));
+    }
+}

@@ -3,7 +3,7 @@
 //! Membership changes one step at a time: a step removes at most one voter, and adds only learners that have caught up.
 //! The number of voters is always odd, because an even number tolerates no more failures than one fewer.
 
-use crate::state::{Host, HostState, PoolState};
+use crate::state::{Host, HostMaintenance, HostState, Impairment, PoolState};
 use std::collections::BTreeSet;
 use types::HostId;
 
@@ -37,14 +37,29 @@ pub fn desired_voters(state: &PoolState, view: &VoterView) -> BTreeSet<HostId> {
         .map(|host| host.id)
         .collect::<Vec<_>>();
     let mut next = view.voters.clone();
-    // Remove a witness from the Raft voters if a regular host is ready to replace it.
     let is_witness = |id: &HostId| state.hosts.get(id).is_some_and(Host::is_witness);
-    let can_take = next.len() >= target && candidates.iter().any(|id| !is_witness(id));
+    let is_drained = |id: &HostId| {
+        let duty = state.hosts.get(id).map(|host| host.duty);
+        matches!(duty, Some(HostMaintenance::Draining { .. } | HostMaintenance::Maintenance))
+    };
+    // A drained host is about to be switched off. A successor that is failing could cost the quorum for good.
+    let is_fit = |id: &HostId| {
+        !is_drained(id) && !state.silences.contains(id) && !state.is_impaired(*id, Impairment::LogLags)
+    };
+    let drained = next
+        .iter()
+        .copied()
+        .find(is_drained)
+        .filter(|_| next.len() == target && candidates.iter().any(is_fit));
+    // Remove a witness from the Raft voters if a regular host is ready to replace it.
+    let can_take = next.len() >= target && candidates.iter().any(|id| !is_witness(id) && is_fit(id));
     let relieved = next.iter().copied().find(|id| can_take && is_witness(id) && *id != view.leader);
     if let Some(leaving) = voter_to_remove(state, view, target, candidates.len()).or(relieved)
         && next.len() > 1
     {
         next.remove(&leaving);
+    } else if let Some(drained) = drained {
+        next.remove(&drained);
     } else if next.len() > target {
         // Remove a surplus voter other than the leader: a witness if there is one, otherwise the newest host.
         let others = || next.iter().rev().copied().filter(|host| *host != view.leader);
@@ -61,7 +76,9 @@ pub fn desired_voters(state: &PoolState, view: &VoterView) -> BTreeSet<HostId> {
         let zone = |id: &HostId| state.hosts.get(id).map(Host::zone);
         let crowd = |id: &HostId| next.iter().filter(|voter| zone(voter) == zone(id)).count();
         // A witness becomes a voter only if there are not enough regular hosts.
-        let Some(best) = candidates.iter().copied().min_by_key(|id| (is_witness(id), crowd(id), *id)) else {
+        let Some(best) =
+            candidates.iter().copied().min_by_key(|id| (!is_fit(id), is_witness(id), crowd(id), *id))
+        else {
             break;
         };
         candidates.retain(|id| *id != best);

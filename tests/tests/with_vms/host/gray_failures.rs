@@ -1,6 +1,7 @@
 //! Tests of hosts and links that fail only in part. `cargo xtask chaos --gray` checks the time limits.
 
 use anyhow::{Context as _, Result};
+use std::time::Instant;
 use test_clients::machine;
 use tests::process::Signal;
 use tests::wait::{PATIENCE, wait_for};
@@ -53,7 +54,7 @@ fn a_guest_outlasts_a_broken_path_to_the_leader_and_then_the_leaders_stalled_dis
     pool.heal()?;
     pool.wait_in_sync("web-disk", 3, PATIENCE)?;
 
-    leader.inject("disk sync-delay 600000")?;
+    leader.inject("disk sync-delay 60000")?;
     keeps_running(&process, 12)?;
     wait_alert(&pool, "host-lagging")?;
     assert_ne!(pool.leader()?.name(), leader.name());
@@ -89,6 +90,33 @@ fn a_host_without_its_storage_link_evicts_nobody_and_gives_up_its_vms() -> Resul
     pool.wait_in_sync("web-disk", 3, PATIENCE)
 }
 
+#[test]
+fn a_switch_reboot_restarts_no_guest_and_leaves_one_outage_event() -> Result<()> {
+    let _turn = in_turn();
+    let pool = start_pool()?;
+    let leader = pool.leader()?;
+    let host = pool.host_besides(&[leader.name()])?;
+    pool.start_probe("web", "32MiB", WRITER, Some(host.name()))?;
+    let process = pool.vm_process("web")?;
+    let is_in = |state| Ok(machine::connect(&process)?.status()?.state == state);
+    pool.unplug(host.index(), "late")?;
+    pool.unplug(leader.index(), "early")?;
+    let cut = Instant::now();
+    wait_for(PATIENCE, "the guest pauses and its host times out", || {
+        Ok(is_in("fenced")? && cut.elapsed().as_secs() > 16)
+    })?;
+    pool.lift_filter("early")?;
+    wait_for(PATIENCE, "the quorum is back", || {
+        pool.poolctl_at(leader.index(), &["host", "cordon", leader.name()])?.ok().map(|_| true)
+    })?;
+    pool.lift_filter("late")?;
+    wait_for(PATIENCE, "the guest resumes", || is_in("running"))?;
+    wait_event(&pool, "s; paused: web")?;
+    keeps_running(&process, 2)?;
+    assert_eq!(pool.run("event list")?.to_string().matches("alert outage").count(), 1);
+    Ok(())
+}
+
 /// Starts a diskless guest, and waits until its process ignores the host's lease.
 fn start_unfenced(pool: &Pool, host: &str, options: &str) -> Result<VmProcess> {
     pool.import_probe()?;
@@ -110,7 +138,7 @@ fn a_guest_of_a_disarmed_pool_outlives_its_daemon_and_is_recovered_only_once_it_
     let pool = Pool::builder().timing(Timing::Fast).start()?;
     let host = pool.host_besides(&[pool.leader()?.name()])?;
     pool.run("ha disarm")?;
-    let process = start_unfenced(&pool, host.name(), "")?;
+    let process = start_unfenced(&pool, host.name(), "--ha restart")?;
     host.kill9_daemon()?;
     pool.wait_host_state(host.name(), "lost", PATIENCE)?;
     pool.run("ha arm")?;

@@ -3,4 +3,5 @@
 mod bridge;
 mod joining;
 mod no_quorum;
+mod stopping;
 mod system;

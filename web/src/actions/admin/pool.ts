@@ -42,7 +42,7 @@ export const disarm: Action<Pool> = {
   confirm: () => ({
     title: "Disarm HA?",
     effects: [
-      "If a host fails, its VMs stay down until HA is armed again.",
+      "VMs keep running without a quorum. If a host fails, its VMs stay down until it returns, or until HA is armed and the host is confirmed dead.",
       "Use this during maintenance of the network or of several hosts at once.",
     ],
   }),

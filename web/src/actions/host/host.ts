@@ -78,6 +78,7 @@ export const confirmDead: Action<Host> = {
     title: `Confirm that ${host.name} is dead?`,
     effects: [
       "You can then start its VMs that have no automatic restart on other hosts. They do not start automatically.",
+      "If it failed while HA was disarmed, its other VMs restart elsewhere once HA is armed.",
       CHECK_POWER,
     ],
     typed: host.name,

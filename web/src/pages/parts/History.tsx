@@ -4,7 +4,7 @@ import { type Figures, type FiguresPoint, FiguresService } from "../../api/gen/p
 import { useQuery } from "../../api/useQuery.ts";
 import { now, useLive } from "../../live/index.ts";
 import { Chart, type Line } from "../../ui/Chart.tsx";
-import { bytes, capitalized, list, percent, rate } from "../../ui/format.ts";
+import { bytes, capitalized, duration, list, percent, rate } from "../../ui/format.ts";
 import { useQueryParams } from "../../ui/useQueryParams.ts";
 
 const HOUR_MS = 3_600_000;
@@ -24,7 +24,7 @@ interface Metric {
   most: (memoryBytes: number) => number;
 }
 
-const METRICS: readonly Metric[] = [
+const COMMON_METRICS: readonly Metric[] = [
   {
     title: "CPU",
     lines: [{ name: "busy", value: each => each.cpuPermille }],
@@ -37,6 +37,47 @@ const METRICS: readonly Metric[] = [
     show: bytes,
     most: memory => memory,
   },
+];
+
+const HOST_METRICS: readonly Metric[] = [
+  ...COMMON_METRICS,
+  {
+    title: "Disks",
+    lines: [
+      { name: "read", value: each => Number(each.deviceReadBytesPerS) },
+      { name: "written", value: each => Number(each.deviceWrittenBytesPerS) },
+    ],
+    show: rate,
+    most: () => 0,
+  },
+  {
+    title: "Network",
+    lines: [
+      { name: "received", value: each => Number(each.linkReceivedBytesPerS) },
+      { name: "sent", value: each => Number(each.linkSentBytesPerS) },
+    ],
+    show: rate,
+    most: () => 0,
+  },
+  {
+    title: "Latency",
+    lines: [
+      { name: "slowest disk", value: each => Number(each.deviceLatencyUs) / 1000 },
+      { name: "Raft log sync", value: each => Number(each.raftSyncUs) / 1000 },
+    ],
+    show: duration,
+    most: () => 0,
+  },
+  {
+    title: "Raft lag",
+    lines: [{ name: "entries", value: each => Number(each.raftLagEntries) }],
+    show: entries => entries.toFixed(0),
+    most: () => 0,
+  },
+];
+
+const VM_METRICS: readonly Metric[] = [
+  ...COMMON_METRICS,
   {
     title: "Disks",
     lines: [
@@ -109,7 +150,7 @@ function Charts({ object, memoryBytes, rangeMs }: Properties & { rangeMs: number
     <>
       <FaultText fault={answer.fault} />
       <div className="charts">
-        {METRICS.map(metric => (
+        {(object.startsWith("host ") ? HOST_METRICS : VM_METRICS).map(metric => (
           <Chart
             key={metric.title}
             title={metric.title}

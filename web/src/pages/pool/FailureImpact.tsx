@@ -29,7 +29,9 @@ export function FailureImpact({ fail }: { fail: number }) {
   if (pool?.haDisarmed)
     return (
       <>
-        <p>HA is disarmed: if a host fails, its VMs stay down until HA is armed again.</p>
+        <p>
+          HA is disarmed: if a host fails, its VMs stay down until HA is armed and the host is confirmed dead.
+        </p>
         <ActionButton action={arm} target={pool} />
       </>
     );
@@ -52,8 +54,8 @@ function Outcome({ plan, fail }: { plan: HaPlanResponse; fail: number }) {
   if (plan.losesQuorum)
     return (
       <p>
-        If {fail === 1 ? "one more voter" : `${fail} more voters`} failed, the pool would lose quorum: no VM
-        would be restarted, and no changes would be possible.
+        If {fail === 1 ? "one more voter" : `${fail} more voters`} failed, the pool would lose quorum: highly
+        available VMs would pause, and no changes would be possible.
       </p>
     );
   const { noRestart } = plan;

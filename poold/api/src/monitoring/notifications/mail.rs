@@ -1,11 +1,13 @@
 //! Sends a notification by SMTP.
 
-use super::message::Message;
+use super::message::{Message, Undelivered};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
+use lettre::address::Envelope;
 use lettre::message::header::ContentType;
 use lettre::transport::smtp::authentication::Credentials;
 use lettre::transport::smtp::client::{Certificate, Tls, TlsParameters};
 use lettre::transport::smtp::extension::ClientId;
+use lettre::transport::smtp::response::Category;
 use lettre::transport::smtp::{SMTP_PORT, SUBMISSION_PORT, SUBMISSIONS_PORT};
 use lettre::{AsyncSmtpTransport, AsyncTransport as _, Tokio1Executor};
 use pool_http::http_client::TIMEOUT;
@@ -20,9 +22,12 @@ pub(super) fn host_and_port(server: &str) -> Option<(String, Option<u16>)> {
     Some((url.host_str()?.trim_matches(['[', ']']).to_owned(), url.port()))
 }
 
-/// Sends a message once, to all recipients.
-pub(super) async fn send(mail: &Mail, ca_pem: &str, message: &Message) -> Result<(), String> {
-    let mut problem = match tokio::time::timeout(TIMEOUT, submit(mail, ca_pem, message)).await {
+/// Sends a message once, to all recipients that the server accepts.
+pub(super) async fn send(mail: &Mail, ca_pem: &str, message: &Message) -> Result<(), Undelivered> {
+    let mut is_partial = false;
+    let mut problem = match tokio::time::timeout(TIMEOUT, submit(mail, ca_pem, message, &mut is_partial))
+        .await
+    {
         Ok(Ok(())) => return Ok(()),
         Ok(Err(error)) => error.to_string(),
         Err(_) => format!("no response within {TIMEOUT:?}; check that the security setting suits the port"),
@@ -36,10 +41,10 @@ pub(super) async fn send(mail: &Mail, ca_pem: &str, message: &Message) -> Result
             problem = problem.replace(secret, "(hidden)");
         }
     }
-    Err(format!("SMTP server {}: {problem}", mail.server))
+    Err(Undelivered { problem: format!("SMTP server {}: {problem}", mail.server), is_partial })
 }
 
-async fn submit(mail: &Mail, ca_pem: &str, message: &Message) -> Result<(), StdError> {
+async fn submit(mail: &Mail, ca_pem: &str, message: &Message, is_partial: &mut bool) -> Result<(), StdError> {
     let mut letter = lettre::Message::builder()
         .from(mail.from.parse()?)
         .subject(message.title())
@@ -66,6 +71,18 @@ async fn submit(mail: &Mail, ca_pem: &str, message: &Message) -> Result<(), StdE
     if !mail.user.is_empty() {
         transport = transport.credentials(Credentials::new(mail.user.clone(), mail.password.0.clone()));
     }
-    transport.build::<Tokio1Executor>().send(letter).await?;
-    Ok(())
+    let (transport, all, text) = (transport.build::<Tokio1Executor>(), letter.envelope(), letter.formatted());
+    match transport.send_raw(all, &text).await {
+        // lettre gives up at the first refused recipient, and does not name it. Category 3 concerns the login.
+        Err(error) if error.status().is_some_and(|code| code.category != Category::Unspecified3) => {}
+        sent => return Ok(sent.map(drop)?),
+    }
+    let mut refusals = Vec::new();
+    for recipient in all.to() {
+        match transport.send_raw(&Envelope::new(all.from().cloned(), vec![recipient.clone()])?, &text).await {
+            Ok(_) => *is_partial = true,
+            Err(error) => refusals.push(format!("not delivered to {recipient}: {error}")),
+        }
+    }
+    if refusals.is_empty() { Ok(()) } else { Err(refusals.join("; ").into()) }
 }

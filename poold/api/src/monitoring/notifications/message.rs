@@ -14,6 +14,13 @@ pub(super) struct Message {
     pub alerts: Vec<Alert>,
 }
 
+/// The reason why a message has not reached all of its recipients.
+pub(super) struct Undelivered {
+    pub problem: String,
+    /// Whether some recipients have it. It is then not repeated, so that they get the next messages.
+    pub is_partial: bool,
+}
+
 /// Replaces control characters, so that a text can't add lines or headers.
 pub(super) fn one_line(text: &str) -> String {
     text.replace(char::is_control, " ")

@@ -4,11 +4,12 @@
 //! the last two steps repeats the message under the same ID. A host without quorum can commit nothing, so it sends its own
 //! `no-quorum` alert directly.
 
-use super::message::{Message, one_line};
+use super::message::{Message, Undelivered, one_line};
 use super::{mail, webhook};
 use crate::monitoring::alerts::{POLL_INTERVAL, no_quorum_notification};
 use pool_http::http_client::TIMEOUT;
-use pool_state::command::NotificationCommand::{BeginDelivery, EndDelivery};
+use pool_state::command::NotificationCommand::{BeginDelivery, EndDelivery, EndPartialDelivery};
+use pool_state::features::Feature;
 use pool_state::limits::TEXT_BYTES_MAX;
 use pool_state::state::{Alert, Channel, ChannelSettings, ChannelTransport, Delivery};
 use poold_core::{clock::pool_ms, context::NodeContext, polling};
@@ -39,15 +40,20 @@ pub(super) async fn send(
     context: &NodeContext,
     settings: &ChannelSettings,
     delivery: &Delivery,
-) -> Result<(), String> {
+) -> Result<(), Undelivered> {
     let message = Message::new(&context.consensus.local().settings, delivery);
     let sent = match &settings.transport {
         ChannelTransport::Webhook(to) => {
-            Box::pin(webhook::send(&context.proxy, to, &settings.ca_pem, &message)).await
+            Box::pin(webhook::send(&context.proxy, to, &settings.ca_pem, &message))
+                .await
+                .map_err(|problem| Undelivered { problem, is_partial: false })
         }
         ChannelTransport::Mail(to) => Box::pin(mail::send(to, &settings.ca_pem, &message)).await,
     };
-    sent.map_err(|problem| one_line(&problem[..problem.floor_char_boundary(TEXT_BYTES_MAX)]))
+    sent.map_err(|Undelivered { problem, is_partial }| Undelivered {
+        problem: one_line(&problem[..problem.floor_char_boundary(TEXT_BYTES_MAX)]),
+        is_partial,
+    })
 }
 
 #[derive(Default)]
@@ -101,7 +107,9 @@ impl Sender {
         let delivery =
             unsent.unwrap_or_else(|| Delivery { id: uuid::Uuid::new_v4().to_string(), alerts: vec![alert] });
         match self.attempt(context, channel, &delivery).await {
-            Ok(()) => self.no_quorum = delivery.alerts.into_iter().find(Alert::is_raised),
+            Ok(()) | Err(Undelivered { is_partial: true, .. }) => {
+                self.no_quorum = delivery.alerts.into_iter().find(Alert::is_raised)
+            }
             Err(_) => self.local = Some(delivery),
         }
     }
@@ -120,10 +128,20 @@ impl Sender {
         let leads = consensus.may_accept() && consensus.term() == term;
         let Some(channel) = state.channels.get(&name).filter(|_| leads) else { return };
         let Some(delivery) = channel.delivery.as_ref().filter(|it| it.id != self.delivered) else { return };
-        let problem = self.attempt(context, channel, delivery).await.err();
-        if problem.is_none() {
+        let failure = self.attempt(context, channel, delivery).await.err();
+        if failure.as_ref().is_none_or(|it| it.is_partial) {
             self.delivered.clone_from(&delivery.id);
         }
+        let problem = match failure {
+            Some(Undelivered { problem, is_partial: true })
+                if state.has_feature(Feature::PartialDeliveries) =>
+            {
+                return context
+                    .report(EndPartialDelivery { name, id: delivery.id.clone(), problem }.into())
+                    .await;
+            }
+            failure => failure.filter(|it| !it.is_partial).map(|it| it.problem),
+        };
         if problem.is_none() || problem != channel.problem {
             context.report(EndDelivery { name, id: delivery.id.clone(), problem }.into()).await;
         }
@@ -134,13 +152,13 @@ impl Sender {
         context: &NodeContext,
         channel: &Channel,
         delivery: &Delivery,
-    ) -> Result<(), String> {
+    ) -> Result<(), Undelivered> {
         let sent = send(context, &channel.settings, delivery).await;
         self.backoff = match &sent {
             Ok(()) => Duration::ZERO,
-            Err(problem) => {
+            Err(Undelivered { problem, is_partial }) => {
                 tracing::warn!(channel = %channel.name, %problem, "a notification was not delivered");
-                (self.backoff * 2).clamp(PAUSE_MIN, PAUSE_MAX)
+                if *is_partial { Duration::ZERO } else { (self.backoff * 2).clamp(PAUSE_MIN, PAUSE_MAX) }
             }
         };
         self.paused = Some((Instant::now() + self.backoff.max(PAUSE_MIN), channel.settings.clone()));

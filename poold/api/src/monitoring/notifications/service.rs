@@ -1,5 +1,6 @@
 //! The gRPC service `NotificationService`.
 
+use super::message::Undelivered;
 use super::sender;
 use super::settings::{self, Invalid, view};
 use crate::{rpc::pagination, views};
@@ -70,15 +71,17 @@ impl NotificationService for NotificationApi {
         let state = self.context.read().await?;
         let channel = views::found(state.channel(&request.get_ref().name))?;
         let delivery = Delivery { id: uuid::Uuid::new_v4().to_string(), alerts: Vec::new() };
-        sender::send(&self.context, &channel.settings, &delivery).await.map_err(|problem| {
-            let cause = format!(
-                "host {} could not send the test message: {problem}",
-                state.host_name(self.context.host)
-            );
-            let (object, remedy) =
-                (format!("channel {}", channel.name), "check the receiver and the channel's settings");
-            detailed(Code::FailedPrecondition, "NOTIFICATION_FAILED", &object, remedy, &cause)
-        })?;
+        sender::send(&self.context, &channel.settings, &delivery).await.map_err(
+            |Undelivered { problem, .. }| {
+                let cause = format!(
+                    "host {} could not send the test message: {problem}",
+                    state.host_name(self.context.host)
+                );
+                let (object, remedy) =
+                    (format!("channel {}", channel.name), "check the receiver and the channel's settings");
+                detailed(Code::FailedPrecondition, "NOTIFICATION_FAILED", &object, remedy, &cause)
+            },
+        )?;
         Ok(Response::new(view(channel)))
     }
 

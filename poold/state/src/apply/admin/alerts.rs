@@ -5,7 +5,7 @@ use crate::{
     apply::{Applied, Change, truncate_text},
     limits::ALERTS_MAX,
     outcome::Outcome,
-    state::{Alert, EventKind},
+    state::{Alert, AlertKind, EventKind},
 };
 use std::collections::BTreeMap;
 
@@ -40,6 +40,7 @@ impl Change<'_> {
         let word = alert.kind.rule().word;
         let message = match is_on(now) {
             true => format!("alert {word}: {}", alert.message),
+            false if alert.kind == AlertKind::Outage => return,
             false => format!("alert {word} is over"),
         };
         self.event(EventKind::Alert, alert.object.clone(), message);

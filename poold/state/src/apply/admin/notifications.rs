@@ -42,6 +42,12 @@ impl Change<'_> {
                     }
                 }
             }
+            NotificationCommand::EndPartialDelivery { name, id, problem } => {
+                let (time_ms, channel) = (self.time_ms, self.channel_mut(name)?);
+                if channel.delivery.take_if(|delivery| delivery.id == *id).is_some() {
+                    (channel.problem, channel.sent_ms) = (Some(truncate_text(problem)), time_ms);
+                }
+            }
             NotificationCommand::CreateSilence { kind, object, comment, duration_ms } => {
                 return self.create_silence(*kind, object, comment, *duration_ms);
             }
@@ -108,7 +114,9 @@ impl Change<'_> {
                     None => channel.announced.insert(key.clone(), alert.clone()),
                     Some(_) => drop(channel.announced.remove(key)),
                 }
-                channel.queue.push(alert);
+                if alert.ended_ms.is_none() || alert.kind != AlertKind::Outage {
+                    channel.queue.push(alert);
+                }
             }
         }
     }
@@ -126,6 +134,8 @@ pub(crate) fn describe(command: &NotificationCommand) -> Option<Action> {
             ("alert.silence", truncate_text(&format!("{kind} of {object}")))
         }
         NotificationCommand::DeleteSilence { id } => ("alert.unsilence", format!("silence {id}")),
-        NotificationCommand::BeginDelivery { .. } | NotificationCommand::EndDelivery { .. } => return None,
+        NotificationCommand::BeginDelivery { .. }
+        | NotificationCommand::EndDelivery { .. }
+        | NotificationCommand::EndPartialDelivery { .. } => return None,
     })
 }

@@ -67,6 +67,8 @@ pub enum AlertKind {
     HostLagging,
     /// A host that is up can't reach the other hosts' block stores.
     StorageCutOff,
+    /// The pool had no quorum. This is a notice about the past, so its end is not announced.
+    Outage,
 }
 
 impl AlertKind {

@@ -37,6 +37,8 @@ fn an_alert_reaches_each_kind_of_channel_and_no_secret_is_shown() -> Result<()> 
     pool.refuses("alert silence host-gone --for 1h", "there is no alert")?;
     set_up_mail(&pool, &receivers)?;
     set_up_webhooks(&pool, &receivers)?;
+    let partial = "--security none --from pool@example.org --to gone@example.org,c@example.org";
+    pool.run(&format!("notification create partial --smtp {} {partial}", receivers.address("none")))?;
     let table = || Ok::<_, anyhow::Error>(pool.poolctl(&["alert", "list"])?.ok()?.stdout);
     wait_for(SOON, "the alert is silenced", || Ok(table()?.contains("silenced")))?;
     assert!(table()?.lines().all(|line| line.len() <= 80), "{}", table()?);
@@ -52,6 +54,11 @@ fn an_alert_reaches_each_kind_of_channel_and_no_secret_is_shown() -> Result<()> 
     let teams = &receivers.messages("teams")[0]["body"]["attachments"][0]["content"];
     assert_eq!(teams["body"][0]["inlines"][0]["text"], TITLE);
     wait_for(SOON, "the failure is listed", || Ok(channel(&pool, "broken")?["problem"] != ""))?;
+    wait_for(SOON, "the refused recipient is listed", || {
+        Ok(channel(&pool, "partial")?["problem"].to_string().contains("gone@example.org"))
+    })?;
+    let to_other = receivers.messages("c@example.org");
+    assert_eq!(to_other.iter().filter(|it| it["headers"]["Subject"] == TITLE).count(), 1);
 
     let bundle = receivers.path("bundle");
     pool.poolctl(&["support", "bundle", &bundle])?.ok()?;

@@ -10,7 +10,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file pool/v1/figures.proto.
  */
 export const file_pool_v1_figures: GenFile = /*@__PURE__*/
-  fileDesc("ChVwb29sL3YxL2ZpZ3VyZXMucHJvdG8SB3Bvb2wudjEiSgoVRmlndXJlc0hpc3RvcnlSZXF1ZXN0Eg4KBm9iamVjdBgBIAEoCRIQCghzaW5jZV9tcxgCIAEoBBIPCgdzdGVwX21zGAMgASgEIm8KDkZpZ3VyZXNIaXN0b3J5Eg4KBm9iamVjdBgBIAEoCRIPCgdzdGVwX21zGAIgASgEEiUKBnBvaW50cxgDIAMoCzIVLnBvb2wudjEuRmlndXJlc1BvaW50EhUKDW1pc3NpbmdfaG9zdHMYBCADKAkibQoMRmlndXJlc1BvaW50Eg8KB3RpbWVfbXMYASABKAQSDAoEaG9zdBgCIAEoCRIeCgRtZWFuGAMgASgLMhAucG9vbC52MS5GaWd1cmVzEh4KBHBlYWsYBCABKAsyEC5wb29sLnYxLkZpZ3VyZXMi4wEKB0ZpZ3VyZXMSFAoMY3B1X3Blcm1pbGxlGAEgASgNEhQKDG1lbW9yeV9ieXRlcxgCIAEoBBIYChBkaXNrX3JlYWRzX3Blcl9zGAMgASgEEhkKEWRpc2tfd3JpdGVzX3Blcl9zGAQgASgEEh0KFWRpc2tfcmVhZF9ieXRlc19wZXJfcxgFIAEoBBIgChhkaXNrX3dyaXR0ZW5fYnl0ZXNfcGVyX3MYBiABKAQSHAoUcmVjZWl2ZWRfYnl0ZXNfcGVyX3MYByABKAQSGAoQc2VudF9ieXRlc19wZXJfcxgIIAEoBDJUCg5GaWd1cmVzU2VydmljZRJCCgdIaXN0b3J5Eh4ucG9vbC52MS5GaWd1cmVzSGlzdG9yeVJlcXVlc3QaFy5wb29sLnYxLkZpZ3VyZXNIaXN0b3J5YgZwcm90bzM");
+  fileDesc("ChVwb29sL3YxL2ZpZ3VyZXMucHJvdG8SB3Bvb2wudjEiSgoVRmlndXJlc0hpc3RvcnlSZXF1ZXN0Eg4KBm9iamVjdBgBIAEoCRIQCghzaW5jZV9tcxgCIAEoBBIPCgdzdGVwX21zGAMgASgEIm8KDkZpZ3VyZXNIaXN0b3J5Eg4KBm9iamVjdBgBIAEoCRIPCgdzdGVwX21zGAIgASgEEiUKBnBvaW50cxgDIAMoCzIVLnBvb2wudjEuRmlndXJlc1BvaW50EhUKDW1pc3NpbmdfaG9zdHMYBCADKAkibQoMRmlndXJlc1BvaW50Eg8KB3RpbWVfbXMYASABKAQSDAoEaG9zdBgCIAEoCRIeCgRtZWFuGAMgASgLMhAucG9vbC52MS5GaWd1cmVzEh4KBHBlYWsYBCABKAsyEC5wb29sLnYxLkZpZ3VyZXMitQMKB0ZpZ3VyZXMSFAoMY3B1X3Blcm1pbGxlGAEgASgNEhQKDG1lbW9yeV9ieXRlcxgCIAEoBBIYChBkaXNrX3JlYWRzX3Blcl9zGAMgASgEEhkKEWRpc2tfd3JpdGVzX3Blcl9zGAQgASgEEh0KFWRpc2tfcmVhZF9ieXRlc19wZXJfcxgFIAEoBBIgChhkaXNrX3dyaXR0ZW5fYnl0ZXNfcGVyX3MYBiABKAQSHAoUcmVjZWl2ZWRfYnl0ZXNfcGVyX3MYByABKAQSGAoQc2VudF9ieXRlc19wZXJfcxgIIAEoBBIfChdkZXZpY2VfcmVhZF9ieXRlc19wZXJfcxgJIAEoBBIiChpkZXZpY2Vfd3JpdHRlbl9ieXRlc19wZXJfcxgKIAEoBBIZChFkZXZpY2VfbGF0ZW5jeV91cxgLIAEoBBIhChlsaW5rX3JlY2VpdmVkX2J5dGVzX3Blcl9zGAwgASgEEh0KFWxpbmtfc2VudF9ieXRlc19wZXJfcxgNIAEoBBIUCgxyYWZ0X3N5bmNfdXMYDiABKAQSGAoQcmFmdF9sYWdfZW50cmllcxgPIAEoBDJUCg5GaWd1cmVzU2VydmljZRJCCgdIaXN0b3J5Eh4ucG9vbC52MS5GaWd1cmVzSGlzdG9yeVJlcXVlc3QaFy5wb29sLnYxLkZpZ3VyZXNIaXN0b3J5YgZwcm90bzM");
 
 /**
  * @generated from message pool.v1.FiguresHistoryRequest
@@ -173,6 +173,50 @@ export type Figures = Message<"pool.v1.Figures"> & {
    * @generated from field: uint64 sent_bytes_per_s = 8;
    */
   sentBytesPerS: bigint;
+
+  /**
+   * The remaining fields are set only for hosts. The traffic of all physical disks, including replication, and the mean
+   * time of a request on the slowest one.
+   *
+   * @generated from field: uint64 device_read_bytes_per_s = 9;
+   */
+  deviceReadBytesPerS: bigint;
+
+  /**
+   * @generated from field: uint64 device_written_bytes_per_s = 10;
+   */
+  deviceWrittenBytesPerS: bigint;
+
+  /**
+   * @generated from field: uint64 device_latency_us = 11;
+   */
+  deviceLatencyUs: bigint;
+
+  /**
+   * The traffic of all physical network interfaces.
+   *
+   * @generated from field: uint64 link_received_bytes_per_s = 12;
+   */
+  linkReceivedBytesPerS: bigint;
+
+  /**
+   * @generated from field: uint64 link_sent_bytes_per_s = 13;
+   */
+  linkSentBytesPerS: bigint;
+
+  /**
+   * The longest sync of the Raft log, including an unfinished one; 0 if there was none.
+   *
+   * @generated from field: uint64 raft_sync_us = 14;
+   */
+  raftSyncUs: bigint;
+
+  /**
+   * Entries that the leader had applied and this host had not, at its last lease renewal.
+   *
+   * @generated from field: uint64 raft_lag_entries = 15;
+   */
+  raftLagEntries: bigint;
 };
 
 /**
