@@ -153,7 +153,9 @@ impl RaftLogStorage<TypeConfig> for MemoryLog {
     }
 
     async fn read_committed(&mut self) -> Result<Option<LogId<u64>>> {
-        Ok(self.data().committed)
+        // As in the real store, a crash may keep the commit index but lose its entry.
+        let last = self.get_log_state().await?.last_log_id;
+        Ok(self.data().committed.min(last))
     }
 
     async fn append<I>(&mut self, entries: I, callback: LogFlushed<TypeConfig>) -> Result<()>

@@ -201,6 +201,7 @@ impl RaftNetwork<TypeConfig> for Peer {
             there.raft.install_full_snapshot(vote, snapshot).await.map_err(RaftError::Fatal)
         });
         tokio::select! {
+            biased;
             closed = cancel => Err(StreamingError::Closed(closed)),
             sent = sent => sent.map_err(|error| match error {
                 RPCError::Network(error) => StreamingError::Network(error),

@@ -8,22 +8,22 @@
 //! its work. Random values such as election timeouts come from the seed. All of openraft's tasks and timers use this
 //! runtime.
 //!
-//! One choice is not seeded: if a replication backoff ends at the same instant as an event for it, openraft picks
-//! between them with tokio's own random source.
+//! tokio's own random source must not matter. It orders the wake-ups of a watch channel, so woken tasks run in the order
+//! of their creation. It also picks among the ready branches of `select!`, so timers expire one at a time.
 
-use futures::executor::{LocalPool, LocalSpawner};
-use futures::task::LocalSpawnExt as _;
+use futures::future::LocalBoxFuture;
 use openraft::{AsyncRuntime, OptionalSend, TokioRuntime};
 use rand::RngCore as _;
 use sim_core::agenda::{Agenda, Ticket};
 use sim_core::random::Random;
 use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
 use std::ops::{Add, AddAssign, Sub, SubAssign};
 use std::pin::Pin;
 use std::rc::Rc;
-use std::sync::OnceLock;
-use std::task::{Context, Poll, Waker};
+use std::sync::{Arc, Mutex, OnceLock};
+use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
 use tokio::sync::oneshot;
 
@@ -32,7 +32,52 @@ struct Simulation {
     now: Duration,
     timers: Agenda<Waker>,
     rng: Random,
-    spawner: LocalSpawner,
+    /// The unfinished tasks by number, except the one that is being polled.
+    tasks: BTreeMap<u64, (LocalBoxFuture<'static, ()>, Waker)>,
+    spawned: u64,
+    woken: Woken,
+}
+
+type Woken = Arc<Mutex<BTreeSet<u64>>>;
+
+struct TaskWaker(u64, Woken);
+
+impl Wake for TaskWaker {
+    fn wake(self: Arc<Self>) {
+        self.1.lock().unwrap().insert(self.0);
+    }
+}
+
+impl Simulation {
+    fn spawn(&mut self, task: impl Future<Output = ()> + 'static) {
+        self.spawned += 1;
+        let waker = Waker::from(Arc::new(TaskWaker(self.spawned, self.woken.clone())));
+        waker.wake_by_ref();
+        self.tasks.insert(self.spawned, (Box::pin(task), waker));
+    }
+}
+
+fn run_until_stalled() {
+    let take_woken = |simulation: &mut Simulation| std::mem::take(&mut *simulation.woken.lock().unwrap());
+    while let Some(woken) = simulated(take_woken).filter(|it| !it.is_empty()) {
+        for number in woken {
+            let Some((mut task, waker)) = simulated(|it| it.tasks.remove(&number)).flatten() else {
+                continue;
+            };
+            if task.as_mut().poll(&mut Context::from_waker(&waker)).is_pending() {
+                simulated(|it| it.tasks.insert(number, (task, waker)));
+            }
+        }
+    }
+}
+
+/// Ends the simulation, also after a panic. Its tasks use the thread-local while they are dropped.
+struct Cleanup;
+
+impl Drop for Cleanup {
+    fn drop(&mut self) {
+        drop(SIMULATION.take());
+    }
 }
 
 thread_local! {
@@ -54,15 +99,21 @@ pub fn now() -> Duration {
 /// # Panics
 /// The scenario deadlocks: no task can run and no timer is pending.
 pub fn simulate<T: 'static>(seed: u64, history: impl Future<Output = T> + 'static) -> T {
-    let mut pool = LocalPool::new();
-    let (rng, spawner) = (Random::new(seed), pool.spawner());
-    let simulation = Simulation { now: Duration::ZERO, timers: Agenda::default(), rng, spawner };
-    SIMULATION.with_borrow_mut(|place| *place = Some(simulation));
+    let mut simulation = Simulation {
+        now: Duration::ZERO,
+        timers: Agenda::default(),
+        rng: Random::new(seed),
+        tasks: BTreeMap::new(),
+        spawned: 0,
+        woken: Woken::default(),
+    };
     let result = Rc::new(Cell::new(None));
-    let (main, kept) = (pool.spawner(), result.clone());
-    main.spawn_local(async move { kept.set(Some(history.await)) }).unwrap();
-    let end = loop {
-        pool.run_until_stalled();
+    let kept = result.clone();
+    simulation.spawn(async move { kept.set(Some(history.await)) });
+    SIMULATION.set(Some(simulation));
+    let _cleanup = Cleanup;
+    loop {
+        run_until_stalled();
         if let Some(end) = result.take() {
             break end;
         }
@@ -72,11 +123,7 @@ pub fn simulate<T: 'static>(seed: u64, history: impl Future<Output = T> + 'stati
             Some(waker)
         });
         next.flatten().expect("a history goes on until its end").wake();
-    };
-    // Drop the simulation state before the executor. The executor then drops its unfinished tasks, which don't need
-    // that state.
-    drop(SIMULATION.take());
-    end
+    }
 }
 
 /// An instant in simulated time, or in real time outside a simulation.
@@ -143,8 +190,9 @@ impl Future for TestSleep {
                 // Return the cancelled timer's waker out of the closure, so that it is dropped only after the
                 // simulation is no longer borrowed.
                 let looked = simulated(|simulation| {
+                    let was_set = set.is_some();
                     let before = set.take().and_then(|old| simulation.timers.cancel(old));
-                    if simulation.now >= *deadline {
+                    if was_set && before.is_none() {
                         return (Poll::Ready(()), before);
                     }
                     *set = Some(simulation.timers.plan(*deadline, context.waker().clone()));
@@ -261,15 +309,15 @@ impl AsyncRuntime for TestRuntime {
         T: Future + OptionalSend + 'static,
         T::Output: OptionalSend + 'static,
     {
-        match simulated(|simulation| simulation.spawner.clone()) {
+        match simulated(|_| ()) {
             None => TestHandle::Machine(tokio::spawn(future)),
-            Some(spawner) => {
+            Some(()) => {
                 let (done, end) = oneshot::channel();
                 let task = async move {
                     // Ignore a send error: the task's join handle may have been dropped.
                     let _ = done.send(future.await);
                 };
-                spawner.spawn_local(task).expect("the simulation goes on");
+                simulated(|simulation| simulation.spawn(task));
                 TestHandle::Simulated(end)
             }
         }
