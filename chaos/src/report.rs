@@ -62,7 +62,7 @@ pub struct Report {
     pub recovery_ms: Vec<u64>,
     /// Longest outage of a VM while no fault was active, in milliseconds.
     pub undisturbed_outage_ms_max: u64,
-    /// What each kind of fault did to guests.
+    /// Guest stalls, pauses and restarts, by kind of fault.
     pub effects: BTreeMap<String, Effect>,
     /// Number of recorded calls of the racing API clients.
     pub calls: usize,

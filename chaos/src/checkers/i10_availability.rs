@@ -171,7 +171,7 @@ fn back_in_quorum_ms(
     })
 }
 
-/// What one kind of fault did to guests.
+/// The guest stalls, pauses and restarts that one kind of fault caused.
 #[derive(Debug, Clone, Copy, Default, Serialize)]
 pub struct Effect {
     pub stall_ms_max: u64,

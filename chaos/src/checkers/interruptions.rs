@@ -1,4 +1,4 @@
-//! What the guests of a run suffered: the times in which none of their writes completed.
+//! Finds the intervals of a campaign in which a guest completed no write.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -40,7 +40,7 @@ pub struct LeaseTable {
     hold: Hold,
 }
 
-/// What this leader knows about the recovery hold.
+/// The leader's local state of the recovery hold.
 #[derive(Debug, Clone, Default)]
 struct Hold {
     /// Whether the hold was decided and is not applied yet. It is repeated like the verdicts that caused it.
