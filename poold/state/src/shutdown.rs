@@ -1,23 +1,22 @@
 //! Decides whether hosts may be switched off together.
 
-use crate::state::{Host, Impairment, PoolState, Volume};
+use crate::state::{Impairment, PoolState, Volume};
 use crate::{plural::listed, quorum};
 use types::HostId;
 
-/// Returns what would stop working if `hosts` were off now, as sentences; nothing if they may stop.
+/// Returns the reasons why `hosts` must not be switched off now, as sentences.
 #[must_use]
 pub fn obstacles(state: &PoolState, voters: &[HostId], hosts: &[HostId]) -> Vec<String> {
     let is_unusable = |host: HostId, impairment| {
-        hosts.contains(&host) || state.silences.contains(&host) || state.is_impaired(host, impairment)
+        hosts.contains(&host) || !state.is_responsive(host) || state.is_impaired(host, impairment)
     };
     let mut found = Vec::new();
     // No host votes in both halves of the joint configuration in which a sole voter hands over.
     if voters.is_empty() {
         found.push("the only vote is being handed over, and the quorum needs both hosts".to_owned());
     }
-    let is_down = |host: &HostId| !state.hosts.get(host).is_some_and(Host::is_up);
     let absent: Vec<HostId> =
-        voters.iter().copied().filter(|it| is_down(it) || is_unusable(*it, Impairment::LogLags)).collect();
+        voters.iter().copied().filter(|it| is_unusable(*it, Impairment::LogLags)).collect();
     if hosts.iter().any(|host| voters.contains(host)) && !quorum::survives(state, voters, &absent) {
         let names: Vec<String> = absent.iter().map(|host| state.host_name(*host)).collect();
         found.push(format!(

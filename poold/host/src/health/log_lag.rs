@@ -36,9 +36,7 @@ async fn watch(context: &NodeContext, term: u64) {
         if !context.consensus.may_accept() || !state.has_feature(Feature::HostHealth) {
             continue;
         }
-        for host in
-            state.members().filter(|it| it.is_up() && !state.silences.contains(&it.id)).map(|it| it.id)
-        {
+        for host in state.members().map(|it| it.id).filter(|it| state.is_responsive(*it)) {
             let next = (state.revision, boottime());
             let (index, since) = earlier.get(&host).copied().unwrap_or(next);
             let (follows, lag) = (context.consensus.has_confirmed(host, index, since), boottime() - since);

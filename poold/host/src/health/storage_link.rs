@@ -24,10 +24,6 @@ const AGENT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Number of random hosts that each round probes or asks.
 const PEERS_MAX: usize = 3;
 
-fn is_alive(state: &PoolState, host: &Host) -> bool {
-    host.is_up() && !state.silences.contains(&host.id)
-}
-
 /// Returns whether the block stores of at least `needed` of `hosts` answer, as soon as that is known.
 async fn reaches(hosts: Vec<&Host>, needed: usize) -> bool {
     let ports = hosts.iter().filter_map(|host| host.storage_address().parse().ok());
@@ -47,7 +43,8 @@ async fn reaches(hosts: Vec<&Host>, needed: usize) -> bool {
 /// It may not if it reaches neither that live host nor enough other replicas to write. The eviction would then gain
 /// nothing, and leave the only in-sync replica behind a broken link.
 pub async fn may_evict(state: &PoolState, me: HostId, volume: VolumeId, store: StoreId) -> bool {
-    let victim = state.store(store).filter(|it| it.is_up() && it.host.id != me && is_alive(state, it.host));
+    let victim =
+        state.store(store).filter(|it| it.is_up() && it.host.id != me && state.is_responsive(it.host.id));
     let Some((volume, victim)) = state.volumes.get(&volume).zip(victim) else { return true };
     let others =
         volume.replicas.iter().filter(|it| **it != store).filter_map(|it| Some(state.store(*it)?.host));
@@ -61,14 +58,13 @@ pub async fn may_evict(state: &PoolState, me: HostId, volume: VolumeId, store: S
 
 /// Returns the name of a volume that a process on the host `me` could not activate for that reason.
 pub async fn unreachable_volume(state: &PoolState, me: HostId, volumes: &[VolumeId]) -> Option<String> {
-    for volume in volumes.iter().filter_map(|id| state.volumes.get(id)) {
-        for member in &volume.isr {
-            if !may_evict(state, me, volume.id, member.store).await {
-                return Some(volume.name.clone());
-            }
-        }
-    }
-    None
+    let volumes = volumes.iter().filter_map(|id| state.volumes.get(id));
+    let members: Vec<_> =
+        volumes.flat_map(|volume| volume.isr.iter().map(move |it| (volume, it.store))).collect();
+    let checks: Vec<_> =
+        members.iter().map(|(volume, store)| may_evict(state, me, volume.id, *store)).collect();
+    let refused = futures::future::join_all(checks).await.iter().position(|may| !may)?;
+    Some(members[refused].0.name.clone())
 }
 
 /// Runs until the node stops.
@@ -96,7 +92,8 @@ async fn watch(context: &NodeContext, supervisor: &Supervisor) {
 }
 
 async fn is_cut_off(context: &NodeContext, state: &PoolState) -> bool {
-    let is_peer = |host: &&Host| host.id != context.host && !host.is_witness() && is_alive(state, host);
+    let is_peer =
+        |host: &&Host| host.id != context.host && !host.is_witness() && state.is_responsive(host.id);
     let mut peers: Vec<&Host> = state.members().filter(is_peer).collect();
     peers.shuffle(&mut rand::rng());
     let some = peers[..peers.len().min(PEERS_MAX)].to_vec();

@@ -172,6 +172,7 @@ async fn table_task(context: &NodeContext, mut queue: LeaderQueue, decisions: mp
             tracing::info!(term = leads, "leadership changed");
             let event = if leads.is_some() { LeaseEvent::BecameLeader } else { LeaseEvent::LostLeadership };
             decide(&mut table, event, leads, &context.consensus, &decisions);
+            table.handle(now_ms(), LeaseEvent::DownBeforeHold(state.down_before_hold()));
         }
         match renewal {
             Some(renewal) => {

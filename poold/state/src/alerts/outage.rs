@@ -2,7 +2,7 @@
 
 use crate::command::{AlertCommand, Command};
 use crate::plural::listed;
-use crate::state::{Alert, AlertKind, Desired, EventKind, Host, PoolState, StartCause, Vm};
+use crate::state::{Alert, AlertKind, Desired, EventKind, PoolState, StartCause, Vm};
 use std::collections::BTreeMap;
 use std::ops::Range;
 
@@ -40,7 +40,7 @@ pub fn notice(state: &PoolState, outage: &Range<u64>, now_ms: u64) -> Option<Com
 
 fn effect(state: &PoolState, vm: &Vm, outage: &Range<u64>) -> Option<&'static str> {
     let host = vm.placement.filter(|_| vm.desired == Desired::Running)?;
-    if !state.hosts.get(&host).is_some_and(Host::is_up) || state.silences.contains(&host) {
+    if !state.is_responsive(host) {
         Some("on a host that has not returned")
     } else if !vm.is_reported_running() || vm.running_since_ms > outage.start {
         (vm.start_cause != StartCause::Operator).then_some("restarted")

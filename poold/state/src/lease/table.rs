@@ -57,6 +57,8 @@ pub enum LeaseEvent {
     /// This host has become the Raft leader and has applied an entry of its own term, so its pool state includes all
     /// decisions of the previous leader.
     BecameLeader,
+    /// The hosts that were down before an earlier leader set the recovery hold. Follows `BecameLeader`.
+    DownBeforeHold(BTreeSet<HostId>),
     /// This host is no longer the leader.
     LostLeadership,
     /// A host asks to renew its lease.
@@ -123,6 +125,10 @@ impl LeaseTable {
             LeaseEvent::BecameLeader => {
                 self.forget();
                 self.leading_since_ms = Some(now_ms);
+                Vec::new()
+            }
+            LeaseEvent::DownBeforeHold(hosts) => {
+                self.hold.earlier = hosts;
                 Vec::new()
             }
             LeaseEvent::LostLeadership => {

@@ -1,8 +1,27 @@
 //! Records which hosts have stopped renewing their lease, so that the next leader can declare them down on time.
 
 use crate::apply::{Applied, Change, placement::search::check_up};
-use crate::{outcome::Outcome, state::Silence};
+use crate::outcome::Outcome;
+use crate::state::{Event, EventKind, Host, PoolState, Silence};
+use std::collections::BTreeSet;
 use types::HostId;
+
+impl PoolState {
+    /// Returns whether a host is up and renews its lease.
+    #[must_use]
+    pub fn is_responsive(&self, host: HostId) -> bool {
+        self.hosts.get(&host).is_some_and(Host::is_up) && !self.silences.contains(&host)
+    }
+
+    /// Returns the hosts that went down well before the recovery hold was set, if its event still exists.
+    #[must_use]
+    pub fn down_before_hold(&self) -> BTreeSet<HostId> {
+        let is_hold = |it: &&Event| it.kind == EventKind::PoolRecoveryHold && it.message.contains("at once");
+        let held_ms = self.events.iter().rfind(is_hold).map_or(0, |event| event.time_ms);
+        let is_earlier = |lost_ms: u64| lost_ms + self.settings.timing.brake_window_ms < held_ms;
+        self.members().filter(|host| host.lost_ms.is_some_and(is_earlier)).map(|host| host.id).collect()
+    }
+}
 
 impl Change<'_> {
     /// Records that a host has stopped renewing its lease. An existing record is kept, because the host has not been

@@ -337,6 +337,26 @@ fn the_hold_does_not_wait_for_a_host_that_was_down_before() {
     assert_eq!(lab.seconds(1, &[1, 2, 3]), [Command::Pool(PoolCommand::HaResume)]);
 }
 
+#[test]
+fn the_next_leader_ends_the_hold_without_a_host_that_was_down_before() {
+    let mut pool = crate::fixture::Pool::new(3);
+    let hosts = pool.hosts();
+    pool.accept(HostCommand::HostLost { host: hosts[2] }.into());
+    pool.now_ms += 60_000;
+    pool.accept(PoolCommand::SetRecoveryHold.into());
+    pool.accept(HostCommand::HostLost { host: hosts[1] }.into());
+    pool.now_ms += 60_000;
+    pool.accept(PoolCommand::HaDisarm.into());
+    assert_eq!(pool.state.down_before_hold(), [hosts[2]].into());
+
+    let mut lab = Lab::new(3);
+    lab.set(3, HostState::Lost);
+    lab.recovery_on_hold = true;
+    assert_eq!(lab.seconds(1, &[1, 2]), []);
+    lab.table.handle(lab.now_ms, LeaseEvent::DownBeforeHold([HostId(3)].into()));
+    assert_eq!(lab.seconds(1, &[1, 2]), [Command::Pool(PoolCommand::HaResume)]);
+}
+
 /// The delay that `tick_delay_ms` returns must skip only ticks at which the lease table would have decided nothing.
 #[test]
 fn a_calm_lasts_until_somebody_could_be_missing() {
