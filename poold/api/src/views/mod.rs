@@ -110,7 +110,9 @@ pub fn vm(state: &PoolState, vm: &Vm) -> v1::Vm {
         initrd: machine.initrd().to_owned(),
         cmdline: machine.cmdline().to_owned(),
         ha: vm.ha().as_str().to_owned(),
-        problem: pool_state::explain::problem(state, vm, unix_ms()).unwrap_or_default(),
+        problem: pool_state::explain::problem(state, vm, unix_ms())
+            .or_else(|| pool_state::explain::recent_recovery(vm, unix_ms()))
+            .unwrap_or_default(),
         revision: state.revision,
         created_ms: vm.created_ms,
         since_ms: if vm.is_reported_running() { vm.running_since_ms } else { 0 },

@@ -25,6 +25,9 @@ mod tests;
 /// Number of consecutive quick reboots that is reported as a boot loop. Installers and updates reboot once or twice.
 const BOOT_LOOP_REBOOTS: u32 = 3;
 
+/// Time for which a restart after a host failure is shown with the VM: long enough to respond to the alert.
+const RECOVERY_SHOWN_MS: u64 = 15 * 60 * 1000;
+
 /// Explains why a VM is in its current state, and which hosts could run it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Explanation {
@@ -82,6 +85,15 @@ pub fn problem(state: &PoolState, vm: &Vm, now_ms: u64) -> Option<String> {
         .or_else(reboots)
         .or_else(|| of_container(vm, now_ms))
         .or_else(waits)
+}
+
+/// Returns a notice for a VM that has recently been restarted after a host failure. It raises no alert.
+#[must_use]
+pub fn recent_recovery(vm: &Vm, now_ms: u64) -> Option<String> {
+    let is_recent =
+        vm.is_reported_running() && now_ms.saturating_sub(vm.running_since_ms) < RECOVERY_SHOWN_MS;
+    (vm.start_cause == StartCause::Recovery && is_recent)
+        .then(|| "it was restarted after its host failed".to_owned())
 }
 
 /// Returns the problem of a running container: a crash loop, a failing health check, or a report of its agent.

@@ -201,3 +201,17 @@ fn a_vm_of_a_dead_host_says_that_it_must_be_started() {
     let reasons = explain(&pool.state, pool.vm(logs)).reasons;
     assert!(reasons.last().unwrap().ends_with("run `poolctl vm start logs`"), "{reasons:?}");
 }
+
+#[test]
+fn a_recovered_vm_is_flagged_for_a_while_but_has_no_problem() {
+    let mut pool = Pool::new(3);
+    let host = pool.hosts()[2];
+    let vm = pool.running_vm("web", host, HaPolicy::Restart);
+    assert_eq!(super::recent_recovery(pool.vm(vm), pool.now_ms), None);
+    pool.accept(HostCommand::HostLost { host }.into());
+    pool.plan();
+    pool.runs(vm);
+    assert!(super::recent_recovery(pool.vm(vm), pool.now_ms).is_some());
+    assert_eq!(problem(&pool.state, pool.vm(vm), pool.now_ms), None);
+    assert_eq!(super::recent_recovery(pool.vm(vm), pool.now_ms + super::RECOVERY_SHOWN_MS), None);
+}
