@@ -202,7 +202,7 @@ struct Import<'a> {
 impl Import<'_> {
     async fn change(&mut self, command: Command) -> Result<(Outcome, Arc<PoolState>), Status> {
         let meta = self.meta.take();
-        self.copies.context.change(self.principal, meta, command).await
+        self.copies.begin_transfer(self.principal, meta, command).await
     }
 
     async fn run(

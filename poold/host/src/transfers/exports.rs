@@ -15,7 +15,7 @@ use futures::{Stream, StreamExt as _};
 use pool_state::{
     Command, Outcome, PoolState,
     command::{TransferEnd, VolumeCommand},
-    state::{ServiceWanted, Task, TaskKind, TaskState, TransferKey},
+    state::{ServiceWanted, TaskState, TransferKey},
 };
 use poold_core::auth::Principal;
 use poold_core::context::NodeContext;
@@ -43,7 +43,7 @@ pub(crate) const CHUNK_QUEUE_LEN: usize = 8;
 const OPEN_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// How long to wait for a volume's owner to return, e.g. while the VM of a failed host restarts elsewhere.
-const OWNER_TIMEOUT: Duration = Duration::from_secs(30);
+pub(super) const OWNER_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Interval between attempts to reach a volume's owner.
 const OWNER_POLL: Duration = Duration::from_millis(200);
@@ -136,17 +136,9 @@ impl VolumeTransfers {
         wanted: ReadSource,
     ) -> Result<PartStream, Status> {
         let (volume, meta) = (wanted.volume, request.meta);
-        let request_id = meta.as_ref().map(|meta| meta.request_id.clone()).unwrap_or_default();
         let transfer_session = self.context.transfer_sessions.begin();
-        let begin = |meta| {
-            self.context.change(principal, meta, self.begin_session_command(volume, &transfer_session))
-        };
-        let (outcome, _) = match begin(meta).await {
-            Err(_) if self.await_earlier_attempt(&request_id, volume, transfer_session.key()).await => {
-                begin(None).await?
-            }
-            begun => begun?,
-        };
+        let command = self.begin_session_command(volume, &transfer_session);
+        let (outcome, _) = self.begin_transfer(principal, meta, command).await?;
         let Outcome::Task(task) = outcome else { return Err(unexpected(outcome)) };
         let SessionRead { header, pieces, transfer_session } =
             self.start_read(&wanted, transfer_session, Some(task)).await?;
@@ -167,24 +159,6 @@ impl VolumeTransfers {
             let _ = sender.send(last.map(|()| end_part())).await;
         });
         Ok(Box::pin(ReceiverStream::new(parts)))
-    }
-
-    /// Returns whether an earlier call with this request ID began an export of `volume`, and that export has ended. A
-    /// session ends with its call, so a retry needs a new one.
-    async fn await_earlier_attempt(&self, request_id: &str, volume: VolumeId, own: TransferKey) -> bool {
-        let Ok(state) = self.context.read().await else { return false };
-        let Some(Outcome::Task(task)) = state.requests.get(request_id).map(|it| it.outcome) else {
-            return false;
-        };
-        let session = |state: &PoolState| state.volumes.get(&volume)?.service.as_ref()?.transfer_session;
-        let is_export = |it: &Task| matches!(it.kind, TaskKind::VolumeExport { volume: of } if of == volume);
-        if !state.tasks.get(&task).is_some_and(is_export) || session(&state).is_some_and(|it| it.key == own) {
-            return false;
-        }
-        let mut states = self.context.consensus.watch();
-        let closed =
-            states.wait_for(|state| state.volumes.get(&volume).is_none_or(|it| it.service.is_none()));
-        tokio::time::timeout(OWNER_TIMEOUT, closed).await.is_ok()
     }
 
     pub(super) fn begin_session_command(

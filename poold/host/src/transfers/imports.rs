@@ -108,7 +108,7 @@ impl VolumeTransfers {
             host: self.context.host,
             key: transfer_session.key(),
         });
-        let (outcome, state) = self.context.change(principal, meta, command).await?;
+        let (outcome, state) = self.begin_transfer(principal, meta, command).await?;
         let Outcome::Volume(volume) = outcome else { return Err(unexpected(outcome)) };
         let object = format!("volume {}", found(state.volume(volume))?.name);
         let progress = self.context.progress.begin(TaskId(volume.0), size_bytes);

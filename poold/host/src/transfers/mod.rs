@@ -9,6 +9,7 @@ mod downloads;
 mod exports;
 mod imports;
 mod machine_choice;
+mod retries;
 mod uploads;
 mod work_folders;
 

@@ -1,8 +1,9 @@
-//! Tests retried exports, and a nightly export script as administrators of earlier releases run it from cron.
+//! Tests retried transfers, and a nightly export script as administrators of earlier releases run it from cron.
 
 use anyhow::Result;
 use proto::v1::{
-    ExportVolumeRequest, RequestMeta, export_volume_part::Part, volume_service_client::VolumeServiceClient,
+    ExportVolumeRequest, ImportVolumeHeader, ImportVolumePart, RequestMeta, VolumeEnd,
+    export_volume_part::Part, import_volume_part, volume_service_client::VolumeServiceClient,
 };
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
@@ -61,13 +62,23 @@ fn an_export_script_keeps_a_copy_of_each_volume_for_seven_days() -> Result<()> {
 }
 
 #[test]
-fn an_abandoned_export_can_be_retried_with_the_same_request_id() -> Result<()> {
+fn an_abandoned_import_or_export_can_be_retried_with_the_same_request_id() -> Result<()> {
     let _turn = in_turn();
     let pool = Pool::builder().hosts(1).start()?;
-    pool.run("volume create data --size 16MiB")?;
     tokio::runtime::Runtime::new()?.block_on(async {
         let mut client =
             VolumeServiceClient::new(api::connect(&pool.admin_config().to_string_lossy()).await?.remove(0));
+        let meta = Some(RequestMeta { request_id: "first".to_owned() });
+        let header =
+            ImportVolumeHeader { meta, name: "data".to_owned(), size_bytes: 16 << 20, ..Default::default() };
+        let parts =
+            [import_volume_part::Part::Header(header), import_volume_part::Part::End(VolumeEnd::default())];
+        let parts = parts.map(|part| ImportVolumePart { part: Some(part) });
+        let upload = |count: usize| futures::stream::iter(parts[..count].to_vec());
+        assert!(client.import(upload(1)).await.is_err(), "the upload is incomplete");
+        client.import(upload(2)).await?;
+        assert!(client.import(upload(2)).await.is_err(), "the volume exists");
+
         let meta = Some(RequestMeta { request_id: "nightly".to_owned() });
         let request = ExportVolumeRequest { meta, volume: "data".to_owned(), ..Default::default() };
         drop(client.export(request.clone()).await?);
