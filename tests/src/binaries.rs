@@ -9,6 +9,9 @@ use std::sync::OnceLock;
 /// Environment variable that tells the harness that everything is already built.
 pub const PREBUILT: &str = "POOL_TESTS_PREBUILT";
 
+/// Environment variable that names a directory with other programs to test, such as those of a release.
+pub const OTHER_PROGRAMS: &str = "POOL_TESTS_PROGRAMS";
+
 /// Cargo arguments that select the packages to build. The selection is fixed, because a different one changes the
 /// features of shared dependencies and rebuilds them. It excludes xtask, which is running during the build.
 pub const ALL_PACKAGES: [&str; 3] = ["--workspace", "--exclude", "xtask"];
@@ -39,6 +42,9 @@ impl Binaries {
     /// Fails if the build fails, or if [`PREBUILT`] is set and a binary is missing or stale.
     pub fn build() -> Result<Self> {
         static BUILT: OnceLock<Result<(), String>> = OnceLock::new();
+        if let Some(dir) = std::env::var_os(OTHER_PROGRAMS) {
+            return Self::in_dir(Path::new(&dir));
+        }
         let built = BUILT.get_or_init(|| {
             if std::env::var_os(PREBUILT).is_some() {
                 return check_prebuilt().map_err(|e| format!("{e:#}"));

@@ -41,6 +41,7 @@ pub mod pool;
 pub mod pool_disks;
 pub mod preload;
 pub mod process;
+pub mod receivers;
 pub mod running;
 mod servers;
 pub mod turn;

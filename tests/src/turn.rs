@@ -29,7 +29,11 @@ static POOLS: LazyLock<usize> = LazyLock::new(|| match std::env::var(POOLS_VARIA
     }
 });
 
-static TURNS: Turns = Turns { held: Mutex::new(Held { pools: 0, machine: None }), given_up: Condvar::new() };
+/// Maximum number of further pools that are [`mostly_idle`].
+const IDLE_POOLS: usize = 1;
+
+static TURNS: Turns =
+    Turns { held: Mutex::new(Held { pools: 0, idle: 0, machine: None }), given_up: Condvar::new() };
 
 #[derive(Debug)]
 struct Turns {
@@ -41,6 +45,7 @@ struct Turns {
 #[derive(Debug)]
 struct Held {
     pools: usize,
+    idle: usize,
     machine: Option<Flock<File>>,
 }
 
@@ -48,6 +53,7 @@ struct Held {
 #[derive(Debug)]
 pub struct Turn {
     pools: usize,
+    idle: usize,
     start: Instant,
 }
 
@@ -57,9 +63,9 @@ impl Turns {
         self.held.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn take(&'static self, pools: usize) -> Turn {
+    fn take(&'static self, pools: usize, idle: usize) -> Turn {
         let mut held = self.held();
-        while held.pools + pools > *POOLS {
+        while held.pools + pools > *POOLS || held.idle + idle > IDLE_POOLS {
             held = self.given_up.wait(held).unwrap_or_else(PoisonError::into_inner);
         }
         if held.machine.is_none() {
@@ -70,7 +76,8 @@ impl Turns {
             held.machine = Some(locked.expect("flock works"));
         }
         held.pools += pools;
-        Turn { pools, start: Instant::now() }
+        held.idle += idle;
+        Turn { pools, idle, start: Instant::now() }
     }
 }
 
@@ -91,7 +98,8 @@ impl Drop for Turn {
         self.record_time();
         let mut held = TURNS.held();
         held.pools -= self.pools;
-        if held.pools == 0 {
+        held.idle -= self.idle;
+        if held.pools + held.idle == 0 {
             held.machine = None;
         }
         TURNS.given_up.notify_all();
@@ -105,7 +113,7 @@ impl Drop for Turn {
 /// Panics if the lock file can't be created or locked.
 #[must_use]
 pub fn alone() -> Turn {
-    TURNS.take(*POOLS)
+    TURNS.take(*POOLS, IDLE_POOLS)
 }
 
 /// Waits until this test may start a pool. [`POOLS_VARIABLE`] limits the number of concurrent pools.
@@ -114,7 +122,16 @@ pub fn alone() -> Turn {
 /// Panics if the lock file can't be created or locked.
 #[must_use]
 pub fn in_turn() -> Turn {
-    TURNS.take(1)
+    TURNS.take(1, 0)
+}
+
+/// Like [`in_turn`], for a pool that mostly waits for the timeouts of the default timing. Such pools have their own limit.
+///
+/// # Panics
+/// Panics if the lock file can't be created or locked.
+#[must_use]
+pub fn mostly_idle() -> Turn {
+    TURNS.take(0, 1)
 }
 
 #[cfg(test)]
@@ -125,7 +142,7 @@ mod tests {
 
     #[test]
     fn two_go_side_by_side_and_whoever_wants_to_be_alone_waits_for_both() {
-        let (first, second) = (in_turn(), in_turn());
+        let (first, second) = (in_turn(), mostly_idle());
         let (told, hears) = channel();
         let third = std::thread::spawn(move || {
             let turn = alone();

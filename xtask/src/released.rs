@@ -8,7 +8,7 @@
 
 use crate::build;
 use crate::together::{self, Job};
-use ::tests::binaries::workspace_dir;
+use ::tests::binaries::{POOL_PROGRAMS, workspace_dir};
 use ::tests::clock;
 use ::tests::skip::{self, Need};
 use anyhow::{Context as _, Result, bail};
@@ -58,6 +58,23 @@ pub fn run_older(programs: &Path) -> Result<()> {
         build::run(Command::new(script("unpack-programs")).args(["--build", release]))?;
     }
     run_scripts(programs, [("mixed", &releases), ("interface", &releases)])
+}
+
+/// Returns a directory with the binaries in `programs`, but with the last release's VM process, as after an upgrade.
+pub fn with_released_vm_process(programs: &Path) -> Result<tempfile::TempDir> {
+    let dir = tempfile::tempdir_in(programs)?;
+    let [.., release] = RELEASES;
+    build::run(
+        Command::new(script("unpack-programs")).args(["--build", release]).arg(dir.path().join("released")),
+    )?;
+    for name in POOL_PROGRAMS {
+        std::fs::copy(programs.join(name), dir.path().join(name)).with_context(|| format!("copy {name}"))?;
+    }
+    // A daemon starts only a VM program of its own version. Overwriting the copy keeps it executable.
+    let version = env!("CARGO_PKG_VERSION");
+    let wrapper = format!("#!/bin/sh\n[ \"$1\" != --version ] || exec echo poold-vm {version}\n");
+    std::fs::write(dir.path().join("poold-vm"), wrapper + "exec \"${0%/*}/released/poold-vm\" \"$@\"\n")?;
+    Ok(dir)
 }
 
 fn has_programs(release: &str) -> Result<bool> {

@@ -64,6 +64,15 @@ const SMOKE: &[&str] = &[
     "vm::suspend::a_vm_goes_back",
 ];
 
+/// Filters for the tests of the lease, replica and migration rules that VM processes of the last release must follow.
+const WITH_RELEASED_VMS: &[&str] = &[
+    "host::gray_failures::a_guest_outlasts",
+    "host::gray_failures::a_host_without",
+    "host::gray_failures::a_switch_reboot",
+    "migration::live::a_source_that_hangs",
+    "migration::live::a_target_",
+];
+
 /// The tools of the crates' own tests, mostly reference implementations of the formats that poold reads and writes.
 const UNIT_TOOLS: &[&str] = &[
     NETWORK_TOOLS,
@@ -171,6 +180,11 @@ static STEPS: &[Step] = &[
     .needs(PROGRAMS)
     .tools(RELEASED_TOOLS)
     .long(),
+    Step::new("long-released-vms", "host failures under the last release's VM processes", long_released_vms)
+        .needs(PROGRAMS)
+        .tools(&[NETWORK_TOOLS, "zstd git"])
+        .only_with_kvm()
+        .long(),
     Step::new("long-openapi", "Schemathesis and a generated client", long_openapi)
         .needs(PROGRAMS)
         .tools(&[NETWORK_TOOLS, "virtualenv curl jq"])
@@ -292,6 +306,12 @@ fn long_tests() -> Result<()> {
 fn long_footprint() -> Result<()> {
     build::programs(Profile::Release)?;
     suites::end_to_end(&END_TO_END, &["--ignored", FOOTPRINT])
+}
+
+fn long_released_vms() -> Result<()> {
+    suites::check_filters(WITH_RELEASED_VMS)?;
+    let mixed = released::with_released_vm_process(&programs())?;
+    suites::end_to_end_with(Some(mixed.path()), &END_TO_END, WITH_RELEASED_VMS)
 }
 
 fn long_openapi() -> Result<()> {

@@ -127,12 +127,18 @@ fn built(list: &str) -> Result<Vec<Suite>> {
 
 /// Runs these end-to-end test executables with the given arguments, one after the other.
 pub fn end_to_end(names: &[&str], arguments: &[&str]) -> Result<()> {
+    end_to_end_with(None, names, arguments)
+}
+
+/// Like [`end_to_end`], with the programs of another directory if one is given.
+pub fn end_to_end_with(programs: Option<&std::path::Path>, names: &[&str], arguments: &[&str]) -> Result<()> {
     let suites = built(END_TO_END_LIST)?;
     let mut failed = Vec::new();
     for name in names {
         let suite = suites.iter().find(|suite| suite.is_one_of(&[name]));
         let mut command = suite.with_context(|| format!("{name} is not built"))?.command();
         command.args(["--quiet", "--test-threads", END_TO_END_THREADS]).args(arguments);
+        command.envs(programs.map(|dir| (::tests::binaries::OTHER_PROGRAMS, dir)));
         if !command.status().with_context(|| format!("start {name}"))?.success() {
             failed.push(*name);
         }

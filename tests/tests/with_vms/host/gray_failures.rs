@@ -4,8 +4,10 @@ use anyhow::{Context as _, Result};
 use std::time::Instant;
 use test_clients::machine;
 use tests::process::Signal;
+use tests::receivers::Receivers;
+use tests::turn::mostly_idle;
 use tests::wait::{PATIENCE, wait_for};
-use tests::{Accelerator, Injection, Network, Pool, Traffic, VmProcess, in_turn, pool::Timing};
+use tests::{Accelerator, Host, Injection, Network, Pool, Traffic, VmProcess, in_turn, pool::Timing};
 
 /// A guest that writes and flushes about once a second.
 const WRITER: &str = "wss=260K rate=260K light=1 disk=1";
@@ -18,6 +20,14 @@ fn start_pool() -> Result<Pool> {
         .start()?;
     wait_for(PATIENCE, "three hosts vote", || Ok(pool.run("pool status")?["voters"][2].is_string()))?;
     Ok(pool)
+}
+
+/// Starts a writing guest. Returns the leader, and the host and process of the guest.
+fn start_on_follower(pool: &Pool) -> Result<(&Host, &Host, VmProcess)> {
+    let leader = pool.leader()?;
+    let host = pool.host_besides(&[leader.name()])?;
+    pool.start_probe("web", "32MiB", WRITER, Some(host.name()))?;
+    Ok((leader, host, pool.vm_process("web")?))
 }
 
 fn wait_event(pool: &Pool, text: &str) -> Result<()> {
@@ -43,12 +53,9 @@ fn keeps_running(process: &VmProcess, seconds: u64) -> Result<()> {
 
 #[test]
 fn a_guest_outlasts_a_broken_path_to_the_leader_and_then_the_leaders_stalled_disk() -> Result<()> {
-    let _turn = in_turn();
+    let _turn = mostly_idle();
     let pool = start_pool()?;
-    let leader = pool.leader()?;
-    let host = pool.host_besides(&[leader.name()])?;
-    pool.start_probe("web", "32MiB", WRITER, Some(host.name()))?;
-    let process = pool.vm_process("web")?;
+    let (leader, host, process) = start_on_follower(&pool)?;
     pool.cut_one_way(leader.index(), host.index())?;
     keeps_running(&process, 8)?;
     pool.heal()?;
@@ -66,7 +73,7 @@ fn a_guest_outlasts_a_broken_path_to_the_leader_and_then_the_leaders_stalled_dis
 
 #[test]
 fn a_host_without_its_storage_link_evicts_nobody_and_gives_up_its_vms() -> Result<()> {
-    let _turn = in_turn();
+    let _turn = mostly_idle();
     let pool = start_pool()?;
     pool.start_probe("web", "32MiB", WRITER, Some("h2"))?;
     pool.run("vm create idle --vcpus 1 --memory 32MiB --disk 16MiB --kernel probe --cmdline wss=260K,rate=260K,light=1,disk=0")?;
@@ -92,12 +99,9 @@ fn a_host_without_its_storage_link_evicts_nobody_and_gives_up_its_vms() -> Resul
 
 #[test]
 fn a_switch_reboot_restarts_no_guest_and_leaves_one_outage_event() -> Result<()> {
-    let _turn = in_turn();
+    let _turn = mostly_idle();
     let pool = start_pool()?;
-    let leader = pool.leader()?;
-    let host = pool.host_besides(&[leader.name()])?;
-    pool.start_probe("web", "32MiB", WRITER, Some(host.name()))?;
-    let process = pool.vm_process("web")?;
+    let (leader, host, process) = start_on_follower(&pool)?;
     let is_in = |state| Ok(machine::connect(&process)?.status()?.state == state);
     pool.unplug(host.index(), "late")?;
     pool.unplug(leader.index(), "early")?;
@@ -114,6 +118,32 @@ fn a_switch_reboot_restarts_no_guest_and_leaves_one_outage_event() -> Result<()>
     wait_event(&pool, "s; paused: web")?;
     keeps_running(&process, 2)?;
     assert_eq!(pool.run("event list")?.to_string().matches("alert outage").count(), 1);
+    Ok(())
+}
+
+#[test]
+fn an_outage_is_sent_once_although_another_channel_fails() -> Result<()> {
+    let _turn = mostly_idle();
+    let pool = Pool::builder().timing(Timing::Default).start()?;
+    wait_for(PATIENCE, "three hosts vote", || Ok(pool.run("pool status")?["voters"][2].is_string()))?;
+    let receivers = Receivers::start(&pool)?;
+    receivers.channel("broken", "json", "hang")?;
+    receivers.channel("ops", "json", "200")?;
+    let (_, host, process) = start_on_follower(&pool)?;
+    let others = || pool.hosts().iter().filter(|other| other.name() != host.name());
+    others().try_for_each(Host::kill9_daemon)?;
+    let killed = Instant::now();
+    wait_for(PATIENCE, "the guest pauses", || {
+        Ok(machine::connect(&process)?.status()?.state == "fenced" && killed.elapsed().as_secs() > 12)
+    })?;
+    others().try_for_each(Host::start_daemon)?;
+    let states = || receivers.states("ops", "outage", "pool lab");
+    wait_for(PATIENCE, "the outage is sent and leaves the list", || {
+        Ok(!states().is_empty() && !pool.run("alert list")?.to_string().contains("outage"))
+    })?;
+    keeps_running(&process, 3)?;
+    assert_eq!(states(), ["raised"]);
+    assert!(receivers.messages("ops").iter().any(|it| it.to_string().contains("s; paused: web")));
     Ok(())
 }
 

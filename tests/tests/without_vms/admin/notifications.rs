@@ -1,13 +1,11 @@
 //! Tests of notification channels and silences.
 
-mod receivers;
-
 use anyhow::Result;
-use receivers::{Receivers, SECRET};
 use serde_json::Value;
 use std::net::{TcpListener, TcpStream};
 use std::process::{Command, Stdio};
 use std::{fs, time::Duration};
+use tests::receivers::{Receivers, SECRET};
 use tests::wait::{PATIENCE, wait_for};
 use tests::{Pool, Running, in_turn, output};
 

@@ -1,11 +1,11 @@
 //! Runs `receivers.py`: webhooks, and the SMTP server aiosmtpd.
 
+use crate::wait::{PATIENCE, wait_for};
+use crate::{Pool, Running};
 use anyhow::Result;
 use serde_json::Value;
 use std::fs::{self, File};
 use std::process::Command;
-use tests::wait::{PATIENCE, wait_for};
-use tests::{Pool, Running};
 
 /// The SMTP password, and a part of every webhook's URL.
 pub const SECRET: &str = "s3cret";
