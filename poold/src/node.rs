@@ -238,6 +238,7 @@ pub async fn run(mut context: NodeContext, metrics_port: Option<TcpListener>) ->
     tasks.spawn(poold_host::health::log_lag::run(context.clone()));
     tasks.spawn(replica.housekeeping());
     tasks.spawn(replica.disks());
+    tasks.spawn(replica.handovers());
     let identity = lease::LeaseIdentity { boot_id, incarnation: replica.incarnation() };
     tasks.spawn(lease::run_client(context.clone(), supervisor.clone(), leader.clone(), lease, identity));
     tasks.spawn(workloads::run(Arc::new(executor)));

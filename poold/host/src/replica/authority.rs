@@ -1,6 +1,8 @@
 //! The replica server's interface to the pool: attachment checks and proposals.
 
+use super::handover::Handovers;
 use crate::health::storage_link::may_evict;
+use pool_state::PoolState;
 use poold_core::consensus::{ProposeError, ProposeMeta, ReadError};
 use poold_core::context::NodeContext;
 use proto::{Epoch, StoreId, VolumeId};
@@ -13,6 +15,7 @@ use tokio::runtime::Handle;
 pub struct PoolAuthority {
     context: NodeContext,
     store: StoreId,
+    handovers: Handovers,
     /// The daemon's runtime. Connections to other hosts are tied to the runtime that opens them, and a store's runtime
     /// may end before the daemon's.
     runtime: Handle,
@@ -21,14 +24,14 @@ pub struct PoolAuthority {
 impl PoolAuthority {
     /// Creates the object through which one of this host's stores authorizes owners against the pool state. Must be
     /// called on the daemon's runtime.
-    pub fn new(context: NodeContext, store: StoreId) -> Self {
-        Self { context, store, runtime: Handle::current() }
+    pub fn new(context: NodeContext, store: StoreId, handovers: Handovers) -> Self {
+        Self { context, store, handovers, runtime: Handle::current() }
     }
 
     async fn attach(&self, volume: VolumeId, epoch: Epoch) -> Result<Attachment, AttachRefused> {
         let local = self.context.consensus.local();
         if local.volumes.get(&volume).is_some_and(|volume| volume.epoch >= epoch) {
-            return attachment(&local, self.store, volume, epoch);
+            return self.admit(&local, volume, epoch);
         }
         // The attaching owner's epoch is not yet in this host's pool state, so fetch the current state with a
         // linearizable read.
@@ -37,7 +40,15 @@ impl PoolAuthority {
         let read = self.runtime.spawn(async move { consensus.read_linearizable().await }).await;
         let state = read.map_err(|error| unavailable(error.to_string()))?;
         let state = state.map_err(|error| unavailable(error.to_string()))?;
-        attachment(&state, self.store, volume, epoch)
+        self.admit(&state, volume, epoch)
+    }
+
+    fn admit(&self, state: &PoolState, volume: VolumeId, epoch: Epoch) -> Result<Attachment, AttachRefused> {
+        let attachment = attachment(state, self.store, volume, epoch)?;
+        if !self.handovers.admit(state, volume) {
+            return Err(AttachRefused::Unavailable { cause: "the VM is returning to its source".to_owned() });
+        }
+        Ok(attachment)
     }
 
     async fn decide(&self, proposal: VolumeProposal) -> Result<VolumeView, ProposalError> {

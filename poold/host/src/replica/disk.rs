@@ -12,6 +12,7 @@
 
 use super::authority::PoolAuthority;
 use super::folder::{DirectoryId, DiskFolder, FolderError, Owner};
+use super::handover::Handovers;
 use super::housekeeping::{HOUSEKEEPING_INTERVAL, Housekeeper};
 use super::stores::Stores;
 use crate::workloads::disk_socket;
@@ -48,6 +49,7 @@ pub struct Disks {
     pub boot_id: String,
     pub port: ReplicaPort,
     pub stores: Stores,
+    pub handovers: Handovers,
 }
 
 /// The reason why a disk is not being served.
@@ -194,7 +196,7 @@ impl DiskTask {
     }
 
     async fn open(&self) -> Result<(ReplicaServer, DirectoryId), DiskError> {
-        let Disks { context, boot_id, port, stores } = &self.disks;
+        let Disks { context, boot_id, port, stores, handovers } = &self.disks;
         let stores = stores.clone();
         let faults = poold_core::faults::present().map(|faults| faults.disk_at(self.folder.path()));
         let options = ReplicaOptions {
@@ -206,7 +208,7 @@ impl DiskTask {
         };
         let (folder, id, state) = (self.folder.clone(), self.id, context.consensus.local());
         let owner = owner(&state, context);
-        let authority = Arc::new(PoolAuthority::new(context.clone(), self.id));
+        let authority = Arc::new(PoolAuthority::new(context.clone(), self.id, handovers.clone()));
         let opened = spawn_blocking(move || {
             // Test the disk by writing its label before opening the store, so that a failing disk is never reported as
             // serving.
@@ -228,7 +230,7 @@ impl DiskTask {
     }
 
     async fn serve(&self, server: ReplicaServer, place: DirectoryId) -> End {
-        let Disks { context, boot_id, stores, port } = &self.disks;
+        let Disks { context, boot_id, stores, port, .. } = &self.disks;
         let dir = self.folder.path();
         let mut duties = Housekeeper::new(context.clone(), self.id, server.clone(), boot_id.clone());
         let end = tokio::select! {

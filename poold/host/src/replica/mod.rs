@@ -27,6 +27,7 @@
 mod authority;
 mod disk;
 mod folder;
+mod handover;
 mod housekeeping;
 mod inventory;
 mod labels;
@@ -125,6 +126,15 @@ impl Replica {
         }
     }
 
+    /// Returns VMs from migration targets that don't take over, until the node stops.
+    pub fn handovers(&self) -> impl Future<Output = ()> + Send + use<> {
+        let Disks { context, stores, handovers, .. } = self.disks.clone();
+        async move {
+            let promised = |store, volume| Some(stores.server(store)?.reach(volume)?.promised);
+            context.shutdown.run_until_cancelled(handovers.watch(&context, promised)).await;
+        }
+    }
+
     /// Serves the host's additional disks until the node stops.
     pub fn disks(&self) -> impl Future<Output = ()> + Send + use<> {
         disk::run(self.disks.clone())
@@ -158,7 +168,8 @@ pub async fn start(context: &NodeContext, boot_id: &str) -> Result<Replica, Repl
         capacity: None,
         faults: poold_core::faults::present().map(|faults| faults.disk.clone()),
     };
-    let authority = Arc::new(PoolAuthority::new(context.clone(), id));
+    let handovers = handover::Handovers::default();
+    let authority = Arc::new(PoolAuthority::new(context.clone(), id, handovers.clone()));
     let at = |source| ReplicaError::Store { dir: dir.clone(), source };
     let (data_dir, store) = (context.data_dir.clone(), dir.clone());
     let opened = tokio::task::spawn_blocking(move || {
@@ -176,7 +187,7 @@ pub async fn start(context: &NodeContext, boot_id: &str) -> Result<Replica, Repl
     }
     let stores = Stores::new(id, server.clone());
     stores.note_medium(id, &dir);
-    let disks = Disks { context: context.clone(), boot_id: boot_id.to_owned(), port, stores };
+    let disks = Disks { context: context.clone(), boot_id: boot_id.to_owned(), port, stores, handovers };
     Ok(Replica { server, dir, disks })
 }
 

@@ -205,6 +205,18 @@ fn a_target_that_dies_during_a_move_leaves_the_vm_at_its_source() -> Result<()> 
     Ok(())
 }
 
+/// Starts a migration that takes some seconds, and waits for its pre-copy.
+fn begin_slow_migration(pool: &Pool, target: &Host) -> Result<()> {
+    let mut source = test_clients::machine::connect(&pool.vm_process("web")?)?;
+    // With another policy, the source would give up if its pause had to wait for the eviction.
+    let how = ["--bandwidth", "8MiB", "--policy", "must-finish", "--async"];
+    pool.json(&[&["vm", "migrate", "web", "--to", target.name()], &how[..]].concat())?;
+    // Ask the source process directly: on a busy machine, the pool may not answer during pre-copy.
+    wait_for(PATIENCE, "the move copies", || {
+        Ok(source.status()?.migration.is_some_and(|migration| migration.phase == "copying"))
+    })
+}
+
 /// Starts a migration, stops the target's daemon with SIGSTOP during pre-copy, and waits for the commit. Returns the
 /// stopped daemon.
 ///
@@ -213,16 +225,10 @@ fn a_target_that_dies_during_a_move_leaves_the_vm_at_its_source() -> Result<()> 
 fn migrate_to_hung_target(pool: &Pool, target: &Host) -> Result<ProcessId> {
     let daemon = target.daemon().context("the target's daemon runs")?;
     let mut source = test_clients::machine::connect(&pool.vm_process("web")?)?;
-    // With another policy, the source would give up if its pause had to wait for the eviction.
-    let how = ["--bandwidth", "8MiB", "--policy", "must-finish", "--async"];
-    pool.json(&[&["vm", "migrate", "web", "--to", target.name()], &how[..]].concat())?;
-    // Ask the source process directly: on a busy machine, the pool may not answer during pre-copy.
-    wait_for(PATIENCE, "the move copies", || {
-        Ok(source.status()?.migration.is_some_and(|migration| migration.phase == "copying"))
-    })?;
+    begin_slow_migration(pool, target)?;
     daemon.signal(Signal::SIGSTOP)?;
     wait_for(PATIENCE, "the pool has given the VM to the target", || {
-        Ok(pool.vm_host("web")? == target.name())
+        Ok(source.status()?.migration.is_some_and(|migration| migration.phase == "committed"))
     })?;
     Ok(daemon)
 }
@@ -238,7 +244,9 @@ fn a_target_that_dies_between_the_commit_and_the_first_instruction_gives_the_vm_
     let (process, before) = (pool.vm_process("web")?, pool.probe("web")?);
     migrate_to_hung_target(&pool, target)?;
     target.kill9_host()?;
-    wait_for(PATIENCE, "the source has it back", || Ok(pool.vm_host("web")? == source.name()))?;
+    wait_for(PATIENCE, "the source has it back", || {
+        Ok(pool.run("migration list")?["items"][0]["phase"] == "reclaimed")
+    })?;
     let after = pool.wait_probe("web", PATIENCE, "goes on", |now| {
         now.beat > before.beat + 3 && now.acked > before.acked + 3
     })?;
@@ -251,6 +259,28 @@ fn a_target_that_dies_between_the_commit_and_the_first_instruction_gives_the_vm_
     // Check that the VM can be migrated again after the failed migration returned it to the source host.
     assert_eq!(pool.json(&["vm", "migrate", "web", "--to", target.name()])?["outcome"], "done");
     pool.wait_beats("web", 3, PATIENCE)?;
+    wait_one_process(&pool)
+}
+
+/// The target keeps its lease, so the pool never declares it down, but it can't apply the commit.
+#[test]
+fn a_target_whose_disk_stalls_gives_the_vm_back() -> Result<()> {
+    let _turn = in_turn();
+    let pool = Pool::builder().timing(Timing::Default).injection(tests::Injection::Faults).start()?;
+    let target = pool.host_besides(&[pool.leader()?.name()])?;
+    let source = pool.host_besides(&[target.name()])?;
+    start_with_noise(&pool, "96MiB", 24, "wss=260K rate=260K light=1 disk=1", source.name())?;
+    let process = pool.vm_process("web")?;
+    begin_slow_migration(&pool, target)?;
+    target.inject("disk sync-delay 60000")?;
+    let record = || pool.poolctl_at(source.index(), &["migration", "list", "-o", "json"])?.json();
+    wait_for(PATIENCE, "the migration ends", || Ok(record()?["items"][0]["outcome"] != "running"))?;
+    assert_eq!(record()?["items"][0]["phase"], "reclaimed", "{}", record()?);
+    let before = test_clients::machine::probe(&process)?.acked;
+    wait_for(PATIENCE, "the same process writes", || {
+        Ok(test_clients::machine::probe(&process)?.acked > before)
+    })?;
+    target.inject("disk clear")?;
     wait_one_process(&pool)
 }
 

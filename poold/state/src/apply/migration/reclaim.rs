@@ -59,7 +59,7 @@ impl Change<'_> {
 
 impl PoolState {
     /// Returns why a VM can't be returned to the source of its migration, or `None` if it can. The caller must know
-    /// that the target is dead.
+    /// that the target is dead, or can't activate its volumes.
     #[must_use]
     pub fn obstacle_of_reclaim(&self, migration: &Migration) -> Option<Rejection> {
         let id = migration.id;
