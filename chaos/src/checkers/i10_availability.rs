@@ -7,8 +7,8 @@
 //! | the guest's host loses its storage link | it writes again after 45 s |
 //! | a host stays off after a blackout | it writes again after 60 s |
 //!
-//! A migrating guest counts as being on both hosts. The rule needs default timing: with fast timing, an election
-//! outlasts a lease.
+//! A migrating guest counts as being on its target once it has run there. The rule needs default timing: with fast
+//! timing, an election outlasts a lease.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -153,7 +153,13 @@ fn excess(
 }
 
 fn is_on_sick_host(gap: &Interruption<'_>, faults: &[Injected<'_>]) -> bool {
-    faults.iter().any(|it| matches!(it.scope(), Scope::Host(host) if gap.hosts.contains(host)))
+    faults.iter().any(|fault| {
+        let Scope::Host(host) = fault.scope() else { return false };
+        // A target that fails right after the handover may have run the guest between two scans.
+        let may_have_run = gap.was_restarted && fault.from_ms >= gap.from_ms;
+        let has_run = |ran_ms: &Option<u64>| ran_ms.is_some_and(|at_ms| at_ms <= gap.from_ms + STALL_MS_MAX);
+        host == gap.copy.host || gap.targets.get(host).is_some_and(|ran_ms| may_have_run || has_run(ran_ms))
+    })
 }
 
 /// Returns when the ports of a majority and of the guest's hosts had returned.
@@ -167,7 +173,12 @@ fn back_in_quorum_ms(
     observations.iter().filter(|it| it.at_ms >= from_ms).find_map(|it| {
         let Seen::PortReturned { host } = &it.seen else { return None };
         back.insert(host.as_str());
-        (back.len() > hosts / 2 && gap.hosts.is_subset(&back)).then_some(it.at_ms)
+        let mut needed = gap
+            .targets
+            .iter()
+            .filter_map(|(host, ran_ms)| ran_ms.and(Some(*host)))
+            .chain([gap.copy.host.as_str()]);
+        (back.len() > hosts / 2 && needed.all(|host| back.contains(host))).then_some(it.at_ms)
     })
 }
 
@@ -241,23 +252,41 @@ mod tests {
 
     #[test]
     fn a_stall_ends_with_each_acknowledged_write() {
-        let owner = |at_ms, acknowledged| {
-            let (copy, isr_version) = (copy(1, "h1"), 1);
-            at(
-                at_ms,
-                Seen::Owner { copy, volume: 5, epoch: 1, isr_version, active: true, issued: 9, acknowledged },
-            )
-        };
-        assert_eq!(found(&[], 15_000, &[owner(1_100, 1), owner(8_000, 2)]), "");
-        assert!(
-            found(&[], 15_000, &[owner(1_100, 1), owner(2_000, 2), owner(8_000, 2)]).contains("14000 ms")
-        );
+        for (epoch, host) in [(1, "h1"), (2, "h2")] {
+            let owner = |at_ms, acknowledged| {
+                let (copy, isr_version) = (copy(epoch, host), 1);
+                at(
+                    at_ms,
+                    Seen::Owner {
+                        copy,
+                        volume: 5,
+                        epoch,
+                        isr_version,
+                        active: true,
+                        issued: 9,
+                        acknowledged,
+                    },
+                )
+            };
+            assert_eq!(found(&[], 15_000, &[owner(1_100, 1), owner(8_000, 2)]), "");
+            assert!(
+                found(&[], 15_000, &[owner(1_100, 1), owner(2_000, 2), owner(8_000, 2)]).contains("14000 ms")
+            );
+        }
     }
 
     #[test]
     fn a_guest_is_exempt_on_a_sick_host_or_without_a_healthy_majority() {
         assert_eq!(found(&[(HANG, "host h1")], 30_000, &reboot()), "");
         assert_eq!(found(&[(HANG, "host h2"), (HANG, "host h3")], 30_000, &[]), "");
+    }
+
+    #[test]
+    fn a_sick_migration_target_is_no_excuse_unless_it_takes_over_in_time() {
+        let scan = |from_ms, vcpu_ns| at(from_ms, Seen::Copy { copy: copy(2, "h2"), from_ms, vcpu_ns });
+        let runs_at = |at_ms| found(&[(HANG, "host h2")], 30_000, &[scan(1_200, 0), scan(at_ms, 50_000_000)]);
+        assert_eq!(runs_at(1_400), "");
+        assert!(runs_at(30_000).contains("no write for 30000 ms"));
     }
 
     #[test]

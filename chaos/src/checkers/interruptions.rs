@@ -1,7 +1,8 @@
 //! Finds the intervals of a campaign in which a guest completed no write.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
+use super::i1_single_copy::RAN_NS;
 use super::streams;
 use crate::observation::{CopyId, GuestLine, Observation, Part, Seen};
 
@@ -15,13 +16,13 @@ pub struct Interruption<'a> {
     pub copy: &'a CopyId,
     pub from_ms: u64,
     pub to_ms: u64,
-    /// The longest part without a completed write. The guest reports only every eighth; its volume's owner shows the rest.
+    /// The longest part without a completed write. The guest reports only every eighth; its volume's owners show the rest.
     pub stall_ms: u64,
     /// If the instance lost its lease, the time at which the guest ran again.
     pub paused_until_ms: Option<u64>,
     pub was_restarted: bool,
-    /// The hosts of the instance and of its migration targets.
-    pub hosts: BTreeSet<&'a str>,
+    /// The hosts of the instance's migration targets, each with the time at which the guest first ran there.
+    pub targets: BTreeMap<&'a str, Option<u64>>,
 }
 
 /// Returns the interruptions up to the end of the faults.
@@ -55,7 +56,7 @@ fn between<'a>(
     to_ms: u64,
     booted: Option<&CopyId>,
 ) -> Option<Interruption<'a>> {
-    let (to_ms, hosts) = (to_ms.max(from_ms), BTreeSet::from([copy.host.as_str()]));
+    let to_ms = to_ms.max(from_ms);
     let mut found = Interruption {
         copy,
         from_ms,
@@ -63,13 +64,19 @@ fn between<'a>(
         stall_ms: 0,
         paused_until_ms: None,
         was_restarted: booted.is_some(),
-        hosts,
+        targets: BTreeMap::new(),
     };
     let later = &observations[observations.partition_point(|it| it.at_ms < from_ms)..];
-    let (mut written_ms, mut counts) = (from_ms, BTreeMap::new());
+    let (mut written_ms, mut counts, mut used_ns) = (from_ms, BTreeMap::new(), BTreeMap::new());
+    let is_target = |next: &CopyId| next.vm == copy.vm && next.epoch > copy.epoch && Some(next) != booted;
     for Observation { at_ms, seen } in later.iter().take_while(|it| it.at_ms <= to_ms) {
         match seen {
-            Seen::Owner { copy: own, volume, active: true, acknowledged, .. } if own == copy => {
+            Seen::Owner { copy: own, volume, active: true, acknowledged, .. }
+                if own == copy || is_target(own) =>
+            {
+                if own != copy {
+                    found.targets.entry(&own.host).or_default().get_or_insert(*at_ms);
+                }
                 let before = counts.insert(volume, acknowledged);
                 if before.is_some_and(|before| before < acknowledged) {
                     (found.stall_ms, written_ms) =
@@ -80,10 +87,11 @@ fn between<'a>(
             Seen::Lease { copy: own, is_fenced: false } if own == copy => {
                 found.paused_until_ms = found.paused_until_ms.and(Some(*at_ms));
             }
-            Seen::Copy { copy: next, .. }
-                if next.vm == copy.vm && next.epoch > copy.epoch && Some(next) != booted =>
-            {
-                found.hosts.insert(&next.host);
+            Seen::Copy { copy: next, vcpu_ns, .. } if is_target(next) => {
+                let ran_ms = found.targets.entry(&next.host).or_default();
+                if used_ns.insert(next, vcpu_ns).is_some_and(|before| before + RAN_NS <= *vcpu_ns) {
+                    ran_ms.get_or_insert(*at_ms);
+                }
             }
             _ => {}
         }
