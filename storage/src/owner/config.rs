@@ -164,6 +164,11 @@ pub enum VolumeError {
     /// The requested store holds no in-sync replica of the volume, or is unreachable.
     #[error("{store} has no in-sync replica of the volume")]
     NoReplica { store: StoreId },
+    /// A replica became unreadable during a scrub.
+    #[error(
+        "the scrub is incomplete, because the replica on {store} can't be read; repeat it when that replica is in sync"
+    )]
+    ScrubIncomplete { store: StoreId },
     /// No in-sync replica has an intact copy of the block.
     #[error("block {block} is damaged on every in-sync replica")]
     Damaged { block: u64 },

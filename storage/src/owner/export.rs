@@ -19,7 +19,9 @@ impl From<VolumeError> for ExportError {
             VolumeError::UnknownSnapshot { .. }
             | VolumeError::TooManySnapshots { .. }
             | VolumeError::NotEmpty => Self::Invalid,
-            VolumeError::Damaged { .. } | VolumeError::NoReplica { .. } => Self::Io,
+            VolumeError::Damaged { .. }
+            | VolumeError::NoReplica { .. }
+            | VolumeError::ScrubIncomplete { .. } => Self::Io,
         }
     }
 }

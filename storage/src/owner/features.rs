@@ -1,4 +1,4 @@
-//! Volume operations other than reads and writes: snapshots, clones, allocation and change queries, and scrub.
+//! Volume operations other than reads and writes: snapshots, clones, and allocation and change queries.
 
 use super::config::VolumeError;
 use super::core::{BlockQuery, QueryResult};
@@ -6,7 +6,6 @@ use super::handle::{BLOCK, VolumeHandle};
 use super::task::Message;
 use crate::types::{Lineage, Tail, View, VolumeOp};
 use std::ops::Range;
-use std::time::Duration;
 use types::{BlockIndex, SnapshotId, StoreId, VolumeId};
 
 /// One batch of a paginated list of disjoint byte ranges, in ascending order.
@@ -15,28 +14,6 @@ pub struct Ranges {
     pub ranges: Vec<Range<u64>>,
     /// Byte offset at which the next page starts; `None` on the last page.
     pub next: Option<u64>,
-}
-
-/// Progress of a scrub, summed over all replicas and snapshots.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct ScrubProgress {
-    /// Number of blocks read and verified against their checksums.
-    pub checked: u64,
-    /// Number of damaged blocks found.
-    pub damaged: u64,
-    /// Number of damaged blocks repaired from another replica.
-    pub repaired: u64,
-    /// Share of the volume's blocks that the scrub has passed so far, in permille.
-    pub permille: u32,
-}
-
-/// Scope and pace of a scrub.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct ScrubOptions {
-    /// Restricts the scrub to this store's replica; `None` scrubs all in-sync replicas.
-    pub store: Option<StoreId>,
-    /// Pause after every 256 scrubbed blocks, which limits the scrub's rate.
-    pub pace: Duration,
 }
 
 impl VolumeHandle {
@@ -85,7 +62,7 @@ impl VolumeHandle {
         self.ask(VolumeError::Closed, |answer| Message::Op { op, answer }).await
     }
 
-    async fn query(&self, look: BlockQuery) -> Result<QueryResult, VolumeError> {
+    pub(super) async fn query(&self, look: BlockQuery) -> Result<QueryResult, VolumeError> {
         self.ask(VolumeError::Closed, |answer| Message::Query { look, answer }).await
     }
 
@@ -132,87 +109,6 @@ impl VolumeHandle {
         let size = self.size_bytes();
         ranges.iter_mut().for_each(|range| range.end = range.end.min(size));
         Ok(Ranges { ranges, next: next.map(|block| block.0 * BLOCK) })
-    }
-
-    /// Scrubs the volume and its snapshots: verifies all data on the in-sync replicas against its checksums, and
-    /// repairs damaged blocks from intact replicas. Calls `progress` after each step.
-    ///
-    /// # Errors
-    /// Fails if the volume is fenced or closed, or the selected store has no in-sync replica. Unrepairable blocks are
-    /// only counted.
-    pub async fn scrub(
-        &self,
-        options: ScrubOptions,
-        mut progress: impl FnMut(ScrubProgress),
-    ) -> Result<ScrubProgress, VolumeError> {
-        let (lineage, mut members) = self.lineage().await?;
-        if let Some(store) = options.store {
-            members.retain(|member| *member == store);
-            if members.is_empty() {
-                return Err(VolumeError::NoReplica { store });
-            }
-        }
-        let snapshots = lineage.snapshots.iter().map(|info| View::Snapshot(info.snapshot));
-        let parts = (lineage.snapshots.len() as u64 + 1) * members.len() as u64;
-        let mut total = ScrubProgress::default();
-        let mut part = 0;
-        for view in snapshots.chain([View::Live]) {
-            for &store in &members {
-                let mut next = Some(BlockIndex(0));
-                while let Some(from) = next {
-                    next = match self.query(BlockQuery::Verify { store, view, from }).await {
-                        Ok(QueryResult::Verified { checked, damaged, next }) => {
-                            total.checked += checked;
-                            self.repair(store, view, damaged, &mut total).await;
-                            next
-                        }
-                        Ok(other) => unreachable!("{other:?} answers another question"),
-                        Err(error @ (VolumeError::Fenced { .. } | VolumeError::Closed)) => return Err(error),
-                        // The snapshot was deleted or the replica left the in-sync set during the scrub.
-                        Err(_) => None,
-                    };
-                    total.permille = self.permille_of(part, next, parts);
-                    progress(total);
-                    tokio::time::sleep(options.pace).await;
-                }
-                part += 1;
-            }
-        }
-        Ok(total)
-    }
-
-    /// Returns the progress, in permille, of a scrub that makes `parts` passes over the volume. `next` is the block at
-    /// which pass `part` continues, or `None` if that pass has ended.
-    fn permille_of(&self, part: u64, next: Option<BlockIndex>, parts: u64) -> u32 {
-        let blocks = (self.size_bytes() / BLOCK).max(1);
-        let at = next.map_or(blocks, |next| next.0.min(blocks));
-        let done = u128::from(part) * u128::from(blocks) + u128::from(at);
-        let permille = done * 1000 / (u128::from(parts) * u128::from(blocks)).max(1);
-        u32::try_from(permille).unwrap_or(1000).min(1000)
-    }
-
-    async fn repair(&self, store: StoreId, view: View, damaged: Vec<BlockIndex>, total: &mut ScrubProgress) {
-        for first in damaged {
-            total.damaged += 1;
-            // A replica may learn of a resize before the owner does, so the block can lie beyond the size that the
-            // owner knows.
-            let len = BLOCK.min(self.size_bytes().saturating_sub(first.0.saturating_mul(BLOCK)));
-            let len = usize::try_from(len).expect("a block is small");
-            let Ok(data) = self.read_view(view, first.0 * BLOCK, len).await else {
-                if view != View::Live {
-                    // The live volume may share the snapshot's damaged block. Read the block from the live volume too,
-                    // so that it is recorded as unreadable if that read fails.
-                    let _ = self.read_view(View::Live, first.0 * BLOCK, len).await;
-                }
-                continue;
-            };
-            let mut block = data.to_vec();
-            block.resize(usize::try_from(BLOCK).expect("a block is small"), 0);
-            let data = block.into();
-            let repaired =
-                self.ask(VolumeError::Closed, |answer| Message::Repair { store, first, data, answer }).await;
-            total.repaired += u64::from(repaired.is_ok());
-        }
     }
 }
 

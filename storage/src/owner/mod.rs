@@ -18,6 +18,7 @@ pub(crate) mod lineage;
 mod link;
 mod meter;
 pub(crate) mod rules;
+mod scrub;
 mod spans;
 mod task;
 
@@ -29,6 +30,7 @@ pub use config::{
     VolumeState, VolumeStatus,
 };
 pub use faults::{ResyncObstacle, StalledResync, UnreadableBlocks, VolumeFaults};
-pub use features::{Ranges, ScrubOptions, ScrubProgress};
+pub use features::Ranges;
 pub use handle::VolumeHandle;
 pub use meter::{IoCounts, IoStats, LATENCY_US};
+pub use scrub::{ScrubOptions, ScrubProgress};

@@ -18,6 +18,7 @@ use types::{AttachmentSecret, BlockIndex, ByteCount, Epoch, IsrVersion, Sequence
 mod discards;
 mod features;
 mod resyncs;
+mod scrubs;
 mod unaligned;
 
 const VOLUME: VolumeId = VolumeId(7);
