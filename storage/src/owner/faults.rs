@@ -9,7 +9,7 @@ use types::StoreId;
 pub struct VolumeFaults {
     /// Blocks that no in-sync replica can read.
     pub unreadable: UnreadableBlocks,
-    /// Replicas outside the in-sync set whose resync is stalled.
+    /// Replicas whose resync is stalled, and slow members that the in-sync set can't spare.
     pub stalled: Vec<StalledResync>,
 }
 
@@ -50,7 +50,7 @@ pub enum ResyncObstacle {
     /// The replica belongs to a linked clone, and its resync waits until the clone's origin has been copied to the same
     /// disk.
     AwaitsOrigin,
-    /// The replica's resync is postponed, because the replica fell too far behind the live writes.
+    /// The replica can't keep up with the live writes.
     TooSlow,
     /// The replica failed a step of the resync.
     Failed,

@@ -127,6 +127,7 @@ impl Owner {
         if !peer.is_live() {
             return;
         }
+        let silence = peer.silence(self.now);
         let moved = written > peer.progress.written || durable > peer.progress.durable;
         peer.progress.written = peer.progress.written.max(written);
         peer.progress.durable = peer.progress.durable.max(durable);
@@ -134,6 +135,7 @@ impl Owner {
             connection.confirmed(written);
             if moved {
                 connection.progressed_at = self.now;
+                self.record_silence(store, silence);
             }
         }
     }
@@ -147,8 +149,12 @@ impl Owner {
         let is_due = |peer: &Peer| {
             matches!(peer.state, PeerState::Idle) && peer.connection.is_some() && peer.retry_at <= self.now
         };
-        let due: Vec<StoreId> =
-            self.peers.iter().filter(|(_, peer)| is_due(peer)).map(|(store, _)| *store).collect();
+        let due: Vec<StoreId> = self
+            .peers
+            .iter()
+            .filter(|(store, peer)| is_due(peer) && !self.is_paused(**store))
+            .map(|(store, _)| *store)
+            .collect();
         for store in due {
             let request = Request::Attach {
                 id: RequestId(0),

@@ -52,7 +52,7 @@ const PROPOSAL_LIFE: Duration = Duration::from_secs(30);
 const SETTLE_PAUSE: Duration = Duration::from_secs(1);
 
 /// Maximum backlog, in bytes of write cost, of a replica whose acknowledgements the owner doesn't wait for. If the
-/// replica falls further behind, its resync restarts.
+/// replica falls further behind, its resync is interrupted.
 pub const LAG_BYTES_MAX: usize = 2 * crate::limits::WINDOW_BYTES;
 
 /// A pending proposal from the owner to change the volume's record in the pool state.
@@ -103,10 +103,7 @@ impl Owner {
     }
 
     fn is_stuck(&self, store: StoreId) -> bool {
-        let Some(peer) = self.peers.get(&store) else { return false };
-        let Some(connection) = &peer.connection else { return false };
-        let has_work = !connection.unconfirmed.is_empty() || peer.progress.durable < connection.flush_asked;
-        peer.is_live() && has_work && self.now >= connection.progressed_at + STUCK_AFTER
+        self.peers.get(&store).is_some_and(|peer| peer.is_live() && peer.silence(self.now) >= STUCK_AFTER)
     }
 
     /// Returns whether a member must be evicted from the in-sync set.
@@ -349,18 +346,20 @@ impl Owner {
             let is_needed = self.is_required(store) || peer.joining.is_some();
             // A replica that was evicted while connected must be resynced before it can rejoin.
             let is_stray = peer.is_streaming() && !is_needed;
-            let is_hopeless = peer.is_live() && !is_needed && (lag > LAG_BYTES_MAX || self.is_stuck(store));
+            let is_hopeless = peer.is_live()
+                && !is_needed
+                && (lag > LAG_BYTES_MAX || self.is_stuck(store) || self.is_slow(store));
             // Writes wait for a joining replica, which is not proposed, and so never evicted, until it has caught up.
             let is_unproposed = peer.joining.as_ref().is_some_and(|it| it.proposed_at.is_none());
-            let is_hopeless = is_hopeless || (is_unproposed && self.is_lagging(store));
+            let is_lagging = self.is_lagging(store);
+            let is_hopeless = is_hopeless || (is_unproposed && is_lagging);
             if !is_stray && !is_hopeless {
                 continue;
             }
             self.drop_connection(store);
             if let Some(peer) = self.peers.get_mut(&store) {
-                let pause = peer.slowness.record_eviction();
-                peer.retry_at = self.now + pause.unwrap_or(BACKOFF);
-                if is_hopeless || pause.is_some() {
+                peer.retry_at = self.now + BACKOFF;
+                if peer.slowness.record_eviction(self.now, is_lagging) || is_hopeless {
                     peer.obstacle = Some(ResyncObstacle::TooSlow);
                 }
             }

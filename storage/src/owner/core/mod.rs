@@ -13,6 +13,7 @@
 //! - [`activation`]: taking over a volume. [`writes`]: writes, flushes, acknowledgement and drain.
 //! - [`reads`]: reads. [`members`]: membership of the in-sync set, and proposals to change it.
 //! - [`flush_prediction`]: predicting the next flush. [`slowness`]: detecting members that delay all writes.
+//! - [`slow_members`]: their eviction and probation.
 //! - [`resync`], [`syncing`], [`copy_queue`]: resync of a replica.
 //! - [`snapshots`]: snapshot operations, block queries and repairs.
 //! - [`timeouts`]: timeouts of reads and queries. [`unreadable`]: blocks that are damaged on all replicas.
@@ -32,6 +33,7 @@ mod members;
 mod peer;
 mod reads;
 mod resync;
+mod slow_members;
 mod slowness;
 mod snapshots;
 mod status;

@@ -150,6 +150,16 @@ impl Peer {
         matches!(self.state, PeerState::Streaming)
     }
 
+    /// Returns how long the replica has had work without making progress.
+    pub fn silence(&self, now: Duration) -> Duration {
+        let has_work =
+            |it: &&Connection| !it.unconfirmed.is_empty() || self.progress.durable < it.flush_asked;
+        self.connection
+            .as_ref()
+            .filter(has_work)
+            .map_or(Duration::ZERO, |it| now.saturating_sub(it.progressed_at))
+    }
+
     /// Returns whether live writes are sent to the replica.
     pub fn is_live(&self) -> bool {
         match &self.state {

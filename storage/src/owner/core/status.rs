@@ -54,13 +54,16 @@ impl Owner {
         self.peers.iter().filter_map(resync).collect()
     }
 
-    /// Returns the unreadable blocks, and the replicas outside the in-sync set whose resync is stalled.
+    /// Returns the unreadable blocks, the replicas whose resync is stalled, and the slow members.
     #[must_use]
     pub fn faults(&self) -> VolumeFaults {
         let State::Active(active) = &self.state else { return VolumeFaults::default() };
-        let behind = self.peers.iter().filter(|(store, _)| !active.is_member(**store));
-        let stalled = behind.filter_map(|(store, peer)| {
-            Some(StalledResync { store: *store, obstacle: self.obstacle(peer)? })
+        let stalled = self.peers.iter().filter_map(|(&store, peer)| {
+            let slow = peer.slowness.is_slow.then_some(ResyncObstacle::TooSlow);
+            Some(StalledResync {
+                store,
+                obstacle: if active.is_member(store) { slow } else { self.obstacle(peer) }?,
+            })
         });
         VolumeFaults { unreadable: self.unreadable.summary(), stalled: stalled.collect() }
     }

@@ -79,6 +79,9 @@ impl Owner {
     }
 
     fn next_request(&mut self, target: StoreId, issued: Tail) -> Option<(Generation, SyncRequest)> {
+        if self.is_on_probation(target) {
+            return None;
+        }
         let (generation, resync) = self.syncing(target)?;
         if let Some(begin) = resync.begin(issued) {
             // Track the replica's progress from here on: the resync's begin request precedes the live writes on the

@@ -140,6 +140,11 @@ pub struct Resync {
 }
 
 impl Resync {
+    /// Returns whether only the completion is left to be requested.
+    pub fn is_copied(&self) -> bool {
+        matches!(self.stage, Stage::Completing { asked: false })
+    }
+
     /// Creates the resync of a replica that holds all writes up to `cut`, and nothing valid after it.
     pub fn new(volume: VolumeId, cut: Tail, plan: Plan, now: Duration) -> Self {
         let Plan { forget, passes: mut legs } = plan;

@@ -13,6 +13,7 @@ use types::{AttachmentSecret, BlockIndex, ByteCount, Incarnation, IsrVersion, Vo
 mod joining;
 mod lag;
 mod late;
+mod stalls;
 mod strangers;
 
 const VOLUME: VolumeId = VolumeId(1);
@@ -41,6 +42,7 @@ struct Script {
     unread: Vec<VolumeError>,
     /// A replica that the scripted pool admits to the in-sync set.
     resynced: Option<StoreId>,
+    answers_resyncs: bool,
     /// A replica that the scripted pool refuses to add to the in-sync set.
     unwanted: Option<StoreId>,
     /// The state that each simulated replica reports when the owner attaches: its last write position, and whether it
@@ -97,6 +99,7 @@ impl Script {
             attached: Vec::new(),
             flushes: 0,
             resynced: None,
+            answers_resyncs: false,
             unwanted: None,
             standing,
             activated: None,
@@ -135,50 +138,7 @@ impl Script {
                 let generation = Generation(self.generations);
                 Some(Input::Connected { store, generation, incarnation: incarnation(store) })
             }
-            Output::Send { store, generation, request, .. } => {
-                let answer = match request {
-                    Request::Attach { .. } => {
-                        self.attached.push((self.now, store));
-                        let (tail, incomplete) = self.standing;
-                        Answer::Attached {
-                            tail,
-                            before: Epoch(0),
-                            incomplete,
-                            full: false,
-                            lineage: Lineage::default(),
-                        }
-                    }
-                    Request::Propose { proposal: VolumeProposal::AddToIsr { store, .. }, .. }
-                        if self.unwanted == Some(store) =>
-                    {
-                        Answer::Proposed(Err(ProposalError::Refused { cause: "no replica".to_owned() }))
-                    }
-                    Request::Propose { ref proposal, .. } => {
-                        Answer::Proposed(Ok(self.commit(proposal.clone())))
-                    }
-                    Request::Write { sequence, .. } => {
-                        let index = (store.0 - 1) as usize;
-                        self.confirms[index].push_back((self.now + self.delays[index], generation, sequence));
-                        return None;
-                    }
-                    Request::Flush => {
-                        self.flushes += 1;
-                        return None;
-                    }
-                    Request::Read { .. } | Request::Allocated { .. } | Request::Verify { .. } => {
-                        self.asked.push((self.now, store, generation, request));
-                        return None;
-                    }
-                    // The scripted replicas don't answer resync requests.
-                    _ => return None,
-                };
-                let id = match request {
-                    Request::Attach { id, .. } | Request::Propose { id, .. } => id,
-                    _ => unreachable!("returned above"),
-                };
-                let response = Response::Answer { id, answer };
-                Some(Input::Received { store, generation, response, data: Bytes::new() })
-            }
+            Output::Send { store, generation, request, .. } => self.serve(store, generation, request),
             Output::Reply { reply: Reply::Activated(result), .. } => {
                 self.activated = Some(result);
                 None
@@ -195,6 +155,62 @@ impl Script {
             }
             Output::Disconnect { .. } => None,
         }
+    }
+
+    fn serve(&mut self, store: StoreId, generation: Generation, request: Request) -> Option<Input> {
+        let answer = match request {
+            Request::Attach { .. } => {
+                self.attached.push((self.now, store));
+                let (tail, incomplete) = self.standing;
+                Answer::Attached {
+                    tail,
+                    before: Epoch(0),
+                    incomplete,
+                    full: false,
+                    lineage: Lineage::default(),
+                }
+            }
+            Request::Propose { proposal: VolumeProposal::AddToIsr { store, .. }, .. }
+                if self.unwanted == Some(store) =>
+            {
+                Answer::Proposed(Err(ProposalError::Refused { cause: "no replica".to_owned() }))
+            }
+            Request::Propose { ref proposal, .. } => Answer::Proposed(Ok(self.commit(proposal.clone()))),
+            Request::Write { sequence, .. } => {
+                let index = (store.0 - 1) as usize;
+                self.confirms[index].push_back((self.now + self.delays[index], generation, sequence));
+                return None;
+            }
+            Request::Flush => {
+                self.flushes += 1;
+                return None;
+            }
+            Request::Read { .. } | Request::Allocated { .. } | Request::Verify { .. } => {
+                self.asked.push((self.now, store, generation, request));
+                return None;
+            }
+            Request::Truncate { .. } | Request::Begin { .. } | Request::Complete { .. }
+                if self.answers_resyncs =>
+            {
+                Answer::Done
+            }
+            Request::Voided { .. } | Request::Changed { .. } if self.answers_resyncs => {
+                Answer::Blocks { blocks: Vec::new(), full: false }
+            }
+            _ => return None,
+        };
+        let id = match request {
+            Request::Attach { id, .. }
+            | Request::Propose { id, .. }
+            | Request::Truncate { id, .. }
+            | Request::Begin { id, .. }
+            | Request::Complete { id, .. }
+            | Request::Voided { id, .. }
+            | Request::Changed { id, .. } => id,
+            _ => unreachable!("returned above"),
+        };
+        let response = Response::Answer { id, answer };
+        Some(Input::Received { store, generation, response, data: Bytes::new() })
     }
 
     fn commit(&mut self, proposal: VolumeProposal) -> VolumeView {
