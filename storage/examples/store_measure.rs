@@ -116,6 +116,7 @@ fn open(dir: &Path) -> Result<(Arc<CountingDisk>, Engine<()>)> {
 impl Store {
     fn open(dir: &Path) -> Result<Self> {
         let (disk, mut engine) = open(dir)?;
+        engine.upgrade_format()?;
         let attached =
             engine.attach(VOLUME, EPOCH, ReplicaHistory::Blank, &mut |(), _| {})?.context("attaching")?;
         Ok(Self { disk, engine, session: attached.session, sequence: 0, random: StdRng::seed_from_u64(1) })

@@ -93,6 +93,22 @@ pub enum Rule {
     /// A resynced replica of a linked clone shares blocks with the clone's origin, or with a related volume, in its
     /// store.
     ResyncKeepsSharing,
+    /// The deltas that a leaf page has absorbed are not applied to it again after a restart.
+    AbsorbedDeltasEnd,
+    /// The old pages of a map's journal are dropped only in favour of new records of all its deltas.
+    CompactionKeepsDeltas,
+    /// A layer whose journal can't be read in full is not used.
+    JournalIsWhole,
+    /// Garbage collection starts before a disk runs out of space, and speeds up until it frees what the writes take.
+    CollectionKeepsPace,
+    /// A divergent tail is also voided in the layer into which the top layer is being merged.
+    MergedWritesAreCut,
+    /// A replica records the progress of a resync only if it has the live writes that were sent before.
+    BookmarkFollowsWrites,
+    /// A resumed resync voids the blocks that are newer than what it continues from.
+    ResumeCutsTail,
+    /// A resumed resync copies the blocks before its cursor that have changed meanwhile.
+    ResumeCopiesChanges,
 }
 
 impl Rule {

@@ -258,3 +258,11 @@ pub struct Lineage {
     /// Position of the operation that made the volume a clone, if it is one.
     pub cloned_at: Option<Tail>,
 }
+
+/// The progress of an unfinished resync pass: each block before `cursor` has its content as of `upto`, a later version,
+/// or is void.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Bookmark {
+    pub cursor: types::BlockIndex,
+    pub upto: Tail,
+}

@@ -4,7 +4,9 @@
 //! acknowledged by watermarks. An unknown or malformed frame closes the connection.
 
 use crate::hashed::Checksums;
-use crate::types::{AttachRefused, Lineage, ProposalError, Tail, View, VolumeOp, VolumeProposal, VolumeView};
+use crate::types::{
+    AttachRefused, Bookmark, Lineage, ProposalError, Tail, View, VolumeOp, VolumeProposal, VolumeView,
+};
 use serde::{Deserialize, Serialize};
 use types::limits::BLOCK_BYTES;
 use types::{AttachmentSecret, BlockIndex, Epoch, Incarnation, Sequence, SnapshotId, VolumeId};
@@ -14,13 +16,16 @@ use types::{AttachmentSecret, BlockIndex, Epoch, Incarnation, Sequence, Snapshot
 /// writes; version 5 runs of adjacent blocks in a resync.
 ///
 /// Version 6 carries damaged blocks through a resync. Peers of version 5 close the connection on any other greeting, so it is
-/// negotiated afterwards: see [`VERSION_6_OFFER`].
+/// negotiated afterwards: see [`VERSION_6_OFFER`]. So is version 7, which resumes resyncs.
 pub const WIRE_VERSION: u32 = 5;
 
 /// Request id of the unsolicited answer with which a replica offers protocol version 6, right after its `Welcome`. No
 /// request uses this id, so a version 5 owner ignores the answer. Until it gets this offer, an owner sends no request
-/// that [needs version 6](Request::needs_version_6).
+/// that [needs version 6](Request::needs_version).
 pub const VERSION_6_OFFER: RequestId = RequestId(u64::MAX);
+
+/// Like [`VERSION_6_OFFER`], which it follows.
+pub const VERSION_7_OFFER: RequestId = RequestId(u64::MAX - 1);
 
 /// Cause of [`Answer::Failed`] when the replica's release or the pool's feature level does not allow a request.
 pub const NEEDS_UPGRADE: &str = "damaged blocks can be copied only at feature level 6";
@@ -159,14 +164,23 @@ pub enum Request {
     /// Stores a block that no replica can read, without data, so that reads of it fail. Used by a resync. Since version
     /// 6.
     CopyDamaged { id: RequestId, block: BlockIndex, version: WireVersion, checksum: u64 },
+    /// Reads the progress of an interrupted resync. Since version 7.
+    GetBookmark { id: RequestId },
+    /// Records the progress of a resync, if the replica has the live writes up to `written`. Since version 7.
+    SetBookmark { id: RequestId, bookmark: Bookmark, written: Sequence },
+    /// Continues an interrupted resync: invalidates only the blocks written after `upto`. Since version 7.
+    Resume { id: RequestId, upto: Tail },
 }
 
 impl Request {
-    /// Returns the request's id if the request needs version 6 of the block protocol, and `None` otherwise.
+    /// Returns the protocol version that the request needs and its id, unless the greeting's version has it.
     #[must_use]
-    pub fn needs_version_6(&self) -> Option<RequestId> {
+    pub fn needs_version(&self) -> Option<(u32, RequestId)> {
         match self {
-            Self::Inspect { id, .. } | Self::CopyDamaged { id, .. } => Some(*id),
+            Self::Inspect { id, .. } | Self::CopyDamaged { id, .. } => Some((6, *id)),
+            Self::GetBookmark { id } | Self::SetBookmark { id, .. } | Self::Resume { id, .. } => {
+                Some((7, *id))
+            }
             _ => None,
         }
     }
@@ -196,6 +210,9 @@ impl Request {
             | Self::Complete { id, .. }
             | Self::Inspect { id, .. }
             | Self::CopyDamaged { id, .. }
+            | Self::GetBookmark { id }
+            | Self::SetBookmark { id, .. }
+            | Self::Resume { id, .. }
             | Self::Propose { id, .. } => *id = new,
         }
         self
@@ -260,6 +277,8 @@ pub enum Answer {
     Broken,
     /// Reply to `Inspect`: the block's version and checksum. A block of zeros has no checksum.
     Inspected { version: WireVersion, checksum: Option<u64> },
+    /// Reply to `GetBookmark`.
+    Bookmark(Option<Bookmark>),
 }
 
 impl Answer {

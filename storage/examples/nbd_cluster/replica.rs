@@ -39,6 +39,7 @@ pub async fn run(dir: PathBuf, store: u64, size: ByteCount) -> Result<()> {
     };
     let pool = RemotePool { socket: dir.join("pool.sock"), size };
     let server = ReplicaServer::open(options, Arc::new(pool))?;
+    server.upgrade_format().await;
     if let Ok(pages) = std::env::var("MAP_PAGES") {
         server.keep_map_pages(pages.parse().context("MAP_PAGES is a number")?);
     }

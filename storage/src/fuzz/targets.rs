@@ -74,6 +74,13 @@ fn requests() -> Vec<Request> {
         Request::Propose { id, proposal },
         Request::Inspect { id, view: View::Live, block: first },
         Request::CopyDamaged { id, block: first, version, checksum: 7 },
+        Request::GetBookmark { id },
+        Request::SetBookmark {
+            id,
+            bookmark: crate::types::Bookmark { cursor: first, upto: tail },
+            written: tail.sequence,
+        },
+        Request::Resume { id, upto: tail },
     ]
 }
 

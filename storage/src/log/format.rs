@@ -69,6 +69,10 @@ pub enum RecordKind {
     /// record's position is that of the base. With live content, the related volume's further writes go to the layer
     /// that the record names. Since feature level 6.
     Share { relative: VolumeId, snapshot: Option<SnapshotId> },
+    /// A resync has copied the blocks before the record's first, as of the record's position. Since feature level 7.
+    Bookmark,
+    /// Like `Truncate`, but keeps the resync's progress up to the record's position. Since feature level 7.
+    Resume,
 }
 
 impl RecordKind {
@@ -97,6 +101,8 @@ impl RecordKind {
             | Self::Forget { .. }
             | Self::CopyDamaged { .. }
             | Self::Share { .. }
+            | Self::Bookmark
+            | Self::Resume
             | Self::Complete => true,
             Self::Write { .. }
             | Self::Zero
@@ -127,6 +133,8 @@ impl RecordKind {
             | Self::Rebase { .. }
             | Self::Freeze { .. }
             | Self::Share { .. }
+            | Self::Bookmark
+            | Self::Resume
             | Self::Forget { .. } => &[],
         }
     }

@@ -1,6 +1,7 @@
 //! The bounded cache of map pages that all trees share, with dirty tracking and live-block accounting.
 
 use super::hash::QuickHash;
+use super::journal::Journals;
 use super::page::{BlockAddress, Child, PAGE_BYTES, Page, PageError};
 use crate::keys::{PageKey, TreeId};
 use crate::log::SegmentId;
@@ -107,8 +108,11 @@ pub struct Maps {
     /// Page keys in the order in which CLOCK eviction visits them.
     clock: VecDeque<PageKey>,
     pub(super) dirty: BTreeSet<(u8, PageKey)>,
+    pub(super) journals: Journals,
     live: LiveCounts,
     live_total: u64,
+    /// Segments whose count has dropped to zero since the last call of `take_emptied`.
+    emptied: BTreeSet<SegmentId>,
     /// How many of the blocks counted in `live` are pages of merged maps.
     live_merged: LiveCounts,
     /// Number of data blocks that each map tree references.
@@ -122,6 +126,10 @@ impl Maps {
     pub fn new(roots: BTreeMap<TreeId, Root>, live: LiveCounts, pages_max: usize) -> Self {
         let live_total = live.values().sum();
         Self { roots, live, live_total, pages_max, ..Self::default() }
+    }
+
+    pub(super) fn set_live(&mut self, live: LiveCounts) {
+        (self.live_total, self.live) = (live.values().sum(), live);
     }
 
     /// Sets the size of the page cache and evicts any excess.
@@ -198,10 +206,10 @@ impl Maps {
         &self.roots
     }
 
-    /// Returns the number of dirty pages.
+    /// Returns the number of dirty pages, including those that the journals still need.
     #[must_use]
     pub fn dirty_pages(&self) -> usize {
-        self.dirty.len()
+        self.dirty.len() + self.journals.pending_pages
     }
 
     /// Returns the number of cached pages.
@@ -223,9 +231,33 @@ impl Maps {
     /// # Errors
     /// Fails if the page or an ancestor is unavailable.
     pub fn load(&mut self, reader: &dyn PageReader, key: PageKey) -> Result<bool, MapError> {
+        if self.load_page(reader, key)? {
+            return Ok(true);
+        }
+        // A leaf may consist of deltas alone. Its pages are clean, so they are not written unless they change.
+        let has_deltas = self.journals.count(key) > 0;
+        let mut next = has_deltas.then_some(key);
+        while let Some(key) = next {
+            if !self.pages.contains_key(&key) {
+                self.insert(key, Page::empty(key.level));
+            }
+            next = key.parent().map(|(above, _)| above);
+        }
+        Ok(has_deltas)
+    }
+
+    /// Returns the topmost page on the path to `key` that has to be read from the log.
+    pub fn missing_for(&mut self, key: PageKey) -> Option<MissingPage> {
+        match self.load_page(&InMemory, key) {
+            Err(MapError::Missing(page)) => Some(page),
+            _ => None,
+        }
+    }
+
+    fn load_page(&mut self, reader: &dyn PageReader, key: PageKey) -> Result<bool, MapError> {
         // Load from the root down, because modifying the page will modify all its ancestors.
         if let Some((above, _)) = key.parent()
-            && !self.load(reader, above)?
+            && !self.load_page(reader, above)?
         {
             return Ok(false);
         }
@@ -280,7 +312,12 @@ impl Maps {
 
     /// Returns whether the cached ancestors of an uncached map page prove that it doesn't exist. Such pages are common
     /// in a volume with many layers, since most layers are sparse.
-    pub(super) fn is_absent(&mut self, mut key: PageKey) -> bool {
+    pub(super) fn is_absent(&mut self, key: PageKey) -> bool {
+        self.is_unwritten(key) && self.journals.count(key) == 0
+    }
+
+    /// Like `is_absent`, but ignores deltas.
+    pub(super) fn is_unwritten(&mut self, mut key: PageKey) -> bool {
         while let Some((above, slot)) = key.parent() {
             if let Some(page) = self.cached(above) {
                 // A map page stays cached until it is first written to the log, so an uncached page with no log address
@@ -307,11 +344,24 @@ impl Maps {
             self.insert(key, Page::empty(key.level));
         }
         // A new map page has no address in the log yet, so mark it dirty to prevent its eviction.
-        self.mark_dirty(key);
+        self.touch(key, Sequence(0));
         Ok(())
     }
 
-    fn insert(&mut self, key: PageKey, page: Page) {
+    /// Removes the deltas of a leaf, and returns their newest sequence number.
+    fn clear_deltas(&mut self, key: PageKey) -> Sequence {
+        if self.journals.count(key) == 0 {
+            return Sequence(0);
+        }
+        self.journals.change(key.tree, |journal| journal.deltas.clear_leaf(key.first_block()))
+    }
+
+    fn insert(&mut self, key: PageKey, mut page: Page) {
+        self.journals
+            .of(key)
+            .into_iter()
+            .flatten()
+            .for_each(|(slot, entry)| page.set_entry(slot, Some(entry)));
         self.pages.insert(key, Slot { page, dirty: false, is_copied: false, used: true });
         self.clock.push_back(key);
         if self.clock.len() > 2 * self.pages.len() + CLOCK_SLACK {
@@ -322,6 +372,7 @@ impl Maps {
 
     /// Removes a page from the cache and from its segment's live count. Its parent still refers to it.
     pub(super) fn drop_page(&mut self, key: PageKey) {
+        self.clear_deltas(key);
         self.release_page(key, self.place_of(key));
         self.pages.remove(&key);
         self.dirty.remove(&(key.level, key));
@@ -360,8 +411,10 @@ impl Maps {
         self.pages_max = pages_max;
     }
 
-    /// Marks a page and its ancestors dirty, and propagates the newest sequence number to the ancestors.
+    /// Marks a page and its ancestors dirty, and propagates the newest sequence number to the ancestors. A leaf
+    /// absorbs its deltas.
     pub(super) fn touch(&mut self, key: PageKey, newest: Sequence) {
+        let newest = newest.max(self.clear_deltas(key));
         self.mark_dirty(key);
         let mut at = key;
         while let Some((above, slot)) = at.parent() {
@@ -436,7 +489,13 @@ impl Maps {
         self.live_total -= blocks;
         if *count == 0 {
             self.live.remove(&segment);
+            self.emptied.insert(segment);
         }
+    }
+
+    /// Returns the segments that have lost their last live block since the last call.
+    pub fn take_emptied(&mut self) -> BTreeSet<SegmentId> {
+        std::mem::take(&mut self.emptied)
     }
 }
 

@@ -7,7 +7,7 @@
 //! ```
 //! A page is modified in memory and written to a new address in the log by the next checkpoint. After a crash before
 //! that, replay of the log's records repeats the change. The pages of all trees share one cache; a clean page may be
-//! evicted at any time and is reread on demand.
+//! evicted at any time and is reread on demand. Scattered updates go to a [`journal`] instead of their pages.
 //!
 //! Invariants: a dirty page and all its ancestors are in memory. A page is written after its children. Each page and
 //! data block belongs to exactly one tree, so a segment's live count is the number of its blocks and pages that are
@@ -17,10 +17,14 @@
 //! come from a [`PageReader`], and the checkpoint code writes them.
 
 mod cache;
+mod deltas;
 mod hash;
+mod journal;
+mod journaling;
 mod list_slice;
 mod merged;
 mod page;
+mod recount;
 mod tree;
 mod walk;
 mod writeback;
@@ -31,6 +35,7 @@ mod tests;
 pub use crate::keys::{BlockVersion, PageKey, TreeId};
 pub use cache::{InMemory, LiveCounts, MapError, Maps, MissingPage, PageReader, Root};
 pub use hash::QuickHash;
+pub use journal::DELTA_BYTES_MAX;
 pub use list_slice::ListSlice;
 pub use merged::{LeavesToIndex, MARKS_MAX, MergedLookup};
 pub use page::{BlockAddress, Content, Entry, LEAF_BLOCKS, PAGE_BYTES, Page};

@@ -6,6 +6,7 @@
 //!  leaf (level 0), from 256: 128 × 30       epoch u64 │ sequence u64 │ segment u32 │ block u16 │ checksum u64
 //!  node (level 1…4), from 256: 256 × 14     newest sequence u64 │ segment u32 │ block u16
 //!                   from 3840: 256 × 1      the first byte of the child's checksum
+//!  journal (level 0), from 256: 101 × 38    block + 1 u64, or 0 at the end │ an entry as in a leaf
 //! ```
 //! All fields are little-endian. In a leaf, epoch 0 means that the block was never written. Block number 0xffff means a
 //! tombstone in a leaf and no child in a node; 0xfffe means void. An intact but stale version of a page is detected by
@@ -38,12 +39,16 @@ const BODY_AT: usize = 256;
 const TAGS_AT: usize = PAGE_BYTES - NODE_CHILDREN as usize;
 const ENTRY_BYTES: usize = 30;
 const CHILD_BYTES: usize = 14;
+const RECORD_BYTES: usize = 8 + ENTRY_BYTES;
 const NO_PLACE: u16 = 0xffff;
 const VOID: u16 = 0xfffe;
 
 const _: () = assert!(BODY_AT + LEAF_BLOCKS as usize * ENTRY_BYTES <= PAGE_BYTES);
 const _: () = assert!(BODY_AT + NODE_CHILDREN as usize * CHILD_BYTES <= TAGS_AT);
 const _: () = assert!(SEGMENT_BYTES / (BLOCK_BYTES as u64) < VOID as u64);
+
+/// Number of records in a journal page.
+pub const JOURNAL_RECORDS: usize = (PAGE_BYTES - BODY_AT) / RECORD_BYTES;
 
 /// The address of a 4 KiB block in the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -95,6 +100,14 @@ impl Content {
 pub struct Entry {
     pub version: BlockVersion,
     pub content: Content,
+}
+
+/// A change to the deltas of a tree.
+#[derive(Debug, Clone, Copy)]
+pub struct JournalRecord {
+    pub block: u64,
+    /// The block's new delta; `None` removes all deltas of the block's leaf.
+    pub entry: Option<Entry>,
 }
 
 impl PageKey {
@@ -245,7 +258,24 @@ impl Page {
     /// Returns the entry in a slot of a leaf, or `None` if the block was never written.
     #[must_use]
     pub fn entry(&self, slot: usize) -> Option<Entry> {
-        let at = BODY_AT + slot * ENTRY_BYTES;
+        self.entry_at(BODY_AT + slot * ENTRY_BYTES)
+    }
+
+    pub(super) fn journal_records(&self) -> impl Iterator<Item = JournalRecord> {
+        let record =
+            |at| Some(JournalRecord { block: self.u64(at).checked_sub(1)?, entry: self.entry_at(at + 8) });
+        (BODY_AT..).step_by(RECORD_BYTES).take(JOURNAL_RECORDS).map_while(record)
+    }
+
+    /// Fills an empty page with up to [`JOURNAL_RECORDS`] records.
+    pub(super) fn set_journal_records(&mut self, records: &[JournalRecord]) {
+        for (at, record) in (BODY_AT..).step_by(RECORD_BYTES).zip(records) {
+            self.put(at, &(record.block + 1).to_le_bytes());
+            self.set_entry_at(at + 8, record.entry);
+        }
+    }
+
+    fn entry_at(&self, at: usize) -> Option<Entry> {
         let epoch = self.u64(at);
         if epoch == 0 {
             return None;
@@ -264,7 +294,10 @@ impl Page {
     /// # Panics
     /// Panics if the entry has epoch 0, which no owner ever has.
     pub fn set_entry(&mut self, slot: usize, entry: Option<Entry>) {
-        let at = BODY_AT + slot * ENTRY_BYTES;
+        self.set_entry_at(BODY_AT + slot * ENTRY_BYTES, entry);
+    }
+
+    fn set_entry_at(&mut self, at: usize, entry: Option<Entry>) {
         let Some(entry) = entry else {
             self.bytes[at..at + ENTRY_BYTES].fill(0);
             return;

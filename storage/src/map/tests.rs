@@ -50,6 +50,7 @@ impl Disk {
     }
 
     fn checkpoint(&self, maps: &mut Maps) {
+        while maps.log_deltas(self).unwrap() {}
         loop {
             let Ok(more) = maps.write_some(|pages| self.put(pages));
             if !more {
@@ -425,6 +426,7 @@ fn a_merged_tree_hides_what_was_below_it() {
 enum Step {
     Put { block: u64, count: u64, epoch: u64, tombstone: bool },
     Truncate { back: u64 },
+    Tidy,
     Checkpoint,
     Reopen,
     Remove,
@@ -432,14 +434,15 @@ enum Step {
 
 fn steps() -> impl Strategy<Value = Vec<Step>> {
     let step = prop_oneof![
-        8 => (0_u64..3_000, 1_u64..200, 1_u64..4, any::<bool>())
+        24 => (prop_oneof![0_u64..3_000, 0_u64..300], prop_oneof![1 => 1_u64..200, 4 => 1_u64..6], 1_u64..4, any::<bool>())
             .prop_map(|(block, count, epoch, tombstone)| Step::Put { block, count, epoch, tombstone }),
         1 => (0_u64..40).prop_map(|back| Step::Truncate { back }),
-        2 => Just(Step::Checkpoint),
-        1 => Just(Step::Reopen),
+        8 => Just(Step::Tidy),
+        6 => Just(Step::Checkpoint),
+        3 => Just(Step::Reopen),
         1 => Just(Step::Remove),
     ];
-    proptest::collection::vec(step, 1..60)
+    proptest::collection::vec(step, 1..200)
 }
 
 proptest! {
@@ -447,8 +450,9 @@ proptest! {
 
     /// Compares the block map with a `BTreeMap` model, and verifies its counts of live blocks by recounting them.
     #[test]
-    fn the_tree_is_a_map(steps in steps(), pages_max in 1_usize..40) {
+    fn the_tree_is_a_map(steps in steps(), pages_max in 1_usize..40, delta_bytes in prop_oneof![Just(0), 500_usize..9_000]) {
         let (mut maps, disk) = (fresh(pages_max), Disk::default());
+        maps.enable_journals(delta_bytes);
         let mut model: BTreeMap<u64, Entry> = BTreeMap::new();
         let (mut sequence, mut place) = (0, 0_u16);
         for step in steps {
@@ -471,15 +475,24 @@ proptest! {
                     maps.forget_voids(&disk, TREE, after).unwrap();
                     model.retain(|_, entry| entry.version.sequence <= after);
                 }
+                Step::Tidy => {
+                    maps.crowded_leaves(4).into_iter().for_each(|leaf| maps.absorb_deltas(leaf));
+                    maps.compact_journals(&disk, 8).unwrap();
+                }
                 Step::Checkpoint => disk.checkpoint(&mut maps),
                 Step::Reopen => {
                     disk.checkpoint(&mut maps);
-                    let held = maps.held(TREE);
+                    let (held, journal, live) = (maps.held(TREE), maps.journal_pages().next(), maps.live().clone());
                     maps = Maps::new(maps.roots().clone(), maps.live().clone(), pages_max);
                     maps.restore_held(TREE, held);
+                    maps.enable_journals(delta_bytes);
+                    journal.into_iter().for_each(|(tree, pages)| maps.read_journal(&disk, tree, pages).unwrap());
+                    prop_assert_eq!(maps.recount(&disk), []);
+                    prop_assert_eq!(maps.live(), &live);
                 }
                 Step::Remove => {
                     while !maps.release_some(&disk, TREE, 3) {}
+                    prop_assert!(maps.live().is_empty());
                     model.clear();
                 }
             }

@@ -52,8 +52,9 @@ impl Maps {
         if let Some(page) = self.cached(leaf) {
             return Ok(page.entry(slot_of(block.0)));
         }
-        if self.is_absent(leaf) {
-            return Ok(None);
+        let delta = self.journals.get(tree, block.0);
+        if delta.is_some() || self.is_unwritten(leaf) {
+            return Ok(delta);
         }
         let entry = if self.load(reader, leaf)? { self.page(leaf).entry(slot_of(block.0)) } else { None };
         self.shrink();
@@ -79,26 +80,58 @@ impl Maps {
         while block < blocks.end {
             let leaf = PageKey::leaf_of(tree, block);
             let end = blocks.end.min(leaf.first_block() + LEAF_BLOCKS);
-            self.ensure(reader, leaf)?;
-            let mut places = RunDelta::default();
-            let page = self.page_mut(leaf);
-            for block in block..end {
+            let entries = (block..end).map(|block| {
                 let at = usize::try_from(block - blocks.start).expect("a run is short");
                 let content = content.map_or(Content::Zero, |content| {
                     let (place, checksum) = content[at];
                     Content::Data { place, checksum }
                 });
-                put_one(page, slot_of(block), Entry { version, content }, &mut places);
+                (block, Entry { version, content })
+            });
+            let is_dirty = self.pages.get(&leaf).is_some_and(|slot| slot.dirty);
+            if !is_dirty && self.journals.has_room(leaf, (end - block) as usize) {
+                for (block, entry) in entries {
+                    put += u64::from(self.put_delta(reader, tree, block, entry)?);
+                }
+            } else {
+                self.ensure(reader, leaf)?;
+                let (page, mut places) = (self.page_mut(leaf), RunDelta::default());
+                entries.for_each(|(block, entry)| put_one(page, slot_of(block), entry, &mut places));
+                if places.put > 0 {
+                    put += places.put;
+                    self.count(leaf.tree, &places);
+                    self.touch(leaf, version.sequence);
+                }
+                self.shrink();
             }
-            if places.put > 0 {
-                put += places.put;
-                self.count(leaf.tree, &places);
-                self.touch(leaf, version.sequence);
-            }
-            self.shrink();
+            self.journals.updates += 1;
             block = end;
         }
         Ok(put)
+    }
+
+    /// Changes an entry without making its leaf dirty. Returns `false` if the old entry stays.
+    fn put_delta(
+        &mut self,
+        reader: &dyn PageReader,
+        tree: TreeId,
+        block: u64,
+        entry: Entry,
+    ) -> Result<bool, MapError> {
+        let old = self.get(reader, tree, BlockIndex(block))?;
+        if !replaces(entry, old) {
+            return Ok(false);
+        }
+        if let Some(slot) = self.pages.get_mut(&PageKey::leaf_of(tree, block)) {
+            slot.page.set_entry(slot_of(block), Some(entry));
+        }
+        self.journals.change(tree, |journal| journal.deltas.set(block, entry));
+        self.journals.updates += 1;
+        let (old, new) = (old.and_then(|old| old.content.place()), entry.content.place());
+        self.hold(new);
+        self.release(old);
+        self.count_held(tree, old, new);
+        Ok(true)
     }
 
     /// Updates the per-segment counts of live blocks after a run of blocks was remapped. New locations are counted
@@ -122,33 +155,11 @@ impl Maps {
         is_same: impl Fn(&Entry) -> bool,
         to: BlockAddress,
     ) -> Result<bool, MapError> {
-        let leaf = PageKey::leaf_of(tree, block.0);
-        let slot = slot_of(block.0);
-        // Fast path: most layers lack the block or have another version of it. The cache can often show that without
-        // loading the leaf page and its ancestors.
-        let may_be_there = match self.cached(leaf) {
-            Some(page) => page.entry(slot).is_some_and(|entry| is_same(&entry)),
-            None => !self.is_absent(leaf),
-        };
-        if !may_be_there || !self.load(reader, leaf)? {
+        let found = self.get(reader, tree, block)?.filter(is_same);
+        let Some(Entry { version, content: Content::Data { checksum, .. } }) = found else {
             return Ok(false);
-        }
-        let moved = match self.page(leaf).entry(slot) {
-            Some(entry) if is_same(&entry) => match entry.content {
-                Content::Data { place, checksum } => {
-                    let content = Content::Data { place: to, checksum };
-                    self.page_mut(leaf).set_entry(slot, Some(Entry { content, ..entry }));
-                    self.hold(Some(to));
-                    self.release(Some(place));
-                    self.touch(leaf, Sequence(0));
-                    true
-                }
-                Content::Zero | Content::Void => false,
-            },
-            _ => false,
         };
-        self.shrink();
-        Ok(moved)
+        self.put_run(reader, tree, block.0..block.0 + 1, version, Some(&[(to, checksum)])).map(|_| true)
     }
 
     /// Marks a map page dirty if its current address in the log is `at`, so that the next checkpoint writes it
@@ -196,10 +207,13 @@ fn total(counts: &[(SegmentId, u64)]) -> u64 {
     counts.iter().map(|(_, blocks)| blocks).sum()
 }
 
+fn replaces(new: Entry, old: Option<Entry>) -> bool {
+    old.is_none_or(|old| old != new && (old.content == Content::Void || old.version <= new.version))
+}
+
 fn put_one(page: &mut Page, slot: usize, entry: Entry, places: &mut RunDelta) {
     let old = page.entry(slot);
-    let stays = |old: Entry| old.content != Content::Void && old.version > entry.version;
-    if old.is_some_and(|old| stays(old) || old == entry) {
+    if !replaces(entry, old) {
         return;
     }
     page.set_entry(slot, Some(entry));

@@ -1,6 +1,7 @@
 //! Leaf-by-leaf traversal of map trees: listing, voiding, merging and releasing blocks in bulk.
 
 use super::cache::{MapError, Maps, PageReader};
+use super::journal::JOURNAL_BLOCK;
 use super::list_slice::{ListSlice, SLICE_LEAVES};
 use super::page::{Child, Content, Entry, LEAF_BLOCKS, NODE_CHILDREN};
 use crate::keys::{PageKey, TreeId};
@@ -173,7 +174,14 @@ impl Maps {
             // and a merged map only points to blocks that its layers own.
             let (leaves, slots) =
                 if self.held(tree) > 0 { (LeafAccess::Load, LEAF_BLOCKS) } else { (LeafAccess::Name, 0) };
-            match self.next_leaf_below(reader, PageKey::root(tree), 0, Sequence(0), leaves) {
+            let next = match self.find_leaf(reader, tree, 0, Sequence(0), leaves) {
+                Ok(None) => match self.drop_journal_page(reader, tree, u64::MAX) {
+                    Ok(true) => continue,
+                    dropped => dropped.map(|_| None),
+                },
+                next => next,
+            };
+            match next {
                 Ok(Some(leaf)) => {
                     for slot in 0..slots {
                         let place = self.page(leaf).entry(at(slot)).and_then(|entry| entry.content.place());
@@ -207,6 +215,9 @@ impl Maps {
     ) -> Result<bool, MapError> {
         for _ in 0..leaves {
             let Some(leaf) = self.next_leaf(reader, tree, 0, Sequence(0))? else {
+                if self.drop_journal_page(reader, tree, u64::MAX)? {
+                    continue;
+                }
                 return Ok(self.drop_root(tree));
             };
             let below = PageKey { tree: into, ..leaf };
@@ -286,7 +297,7 @@ impl Maps {
     }
 
     /// Removes an empty page from its tree, along with any ancestors that become empty.
-    fn prune(&mut self, mut key: PageKey) {
+    pub(super) fn prune(&mut self, mut key: PageKey) {
         loop {
             self.drop_page(key);
             let Some((above, slot)) = key.parent() else { return };
@@ -302,7 +313,8 @@ impl Maps {
 
     /// Removes the root of a map tree whose other pages have been released, along with anything left by unreadable
     /// pages. Always returns `true`.
-    fn drop_root(&mut self, tree: TreeId) -> bool {
+    pub fn drop_root(&mut self, tree: TreeId) -> bool {
+        self.journals.remove(tree);
         self.drop_tree(tree);
         self.forget_held(tree);
         self.roots.remove(&tree);
@@ -320,7 +332,23 @@ impl Maps {
         from: u64,
         after: Sequence,
     ) -> Result<Option<PageKey>, MapError> {
-        self.next_leaf_below(reader, PageKey::root(tree), from, after, LeafAccess::Load)
+        self.find_leaf(reader, tree, from, after, LeafAccess::Load)
+    }
+
+    fn find_leaf(
+        &mut self,
+        reader: &dyn PageReader,
+        tree: TreeId,
+        from: u64,
+        after: Sequence,
+        leaves: LeafAccess,
+    ) -> Result<Option<PageKey>, MapError> {
+        let in_tree = self.next_leaf_below(reader, PageKey::root(tree), from, after, leaves)?;
+        // The ancestors of a leaf know nothing of its deltas.
+        let before = from - from % LEAF_BLOCKS..in_tree.map_or(JOURNAL_BLOCK, PageKey::first_block);
+        let delta = self.journals.all.get(&tree).and_then(|journal| journal.deltas.first_in(before, after));
+        let Some(leaf) = delta.map(|block| PageKey::leaf_of(tree, block)) else { return Ok(in_tree) };
+        self.load(reader, leaf).map(|_| Some(leaf))
     }
 
     fn next_leaf_below(
@@ -331,7 +359,9 @@ impl Maps {
         after: Sequence,
         leaves: LeafAccess,
     ) -> Result<Option<PageKey>, MapError> {
-        if (key.level > 0 || leaves == LeafAccess::Load) && !self.load(reader, key)? {
+        if key.first_block() >= JOURNAL_BLOCK
+            || ((key.level > 0 || leaves == LeafAccess::Load) && !self.load(reader, key)?)
+        {
             return Ok(None);
         }
         if key.level == 0 {

@@ -158,6 +158,17 @@ pub fn plan(cut: Tail, have: &Lineage, want: &Lineage) -> Plan {
     Plan { forget: unwanted.into(), passes: legs }
 }
 
+/// Plans to continue a pass whose copies are valid up to `valid`, on a replica that has all writes up to `held`. Returns
+/// the position up to which they are kept, or `None` if the next pass has another base.
+#[must_use]
+pub fn plan_resume(held: Sequence, valid: Tail, have: &Lineage, want: &Lineage) -> Option<(Tail, Plan)> {
+    let end = plan(valid, have, want).passes.front()?.tail.unwrap_or(valid);
+    let kept = Tail { sequence: valid.sequence.min(end.sequence), ..valid };
+    let mut plan = plan(kept, have, want);
+    plan.passes.front_mut().filter(|first| first.rebase.is_none() && kept.sequence > held)?.after = held;
+    Some((kept, plan))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -11,19 +11,21 @@ use super::catalog::Catalog;
 use super::files::SmallFiles;
 use super::layers::{Layer, Layers};
 use super::recent::{RecentWrite, WritePayload};
-use super::state::Replica;
+use super::state::{PassProgress, Replica};
 use super::volume::{Snapshot, Volume};
 use crate::log::{Location, LogEnd, SegmentId};
 use crate::map::{BlockAddress, Maps, TreeId};
 use crate::types::{Tail, VolumeOp};
 use serde::{Deserialize, Serialize};
 use std::io;
+use std::ops::Range;
 use types::{BlockIndex, Sequence, SnapshotId, VolumeId};
 
 const NAMES: [&str; 2] = ["checkpoint", "checkpoint.copy"];
 
-/// Format version of a checkpoint. Version 2 added each layer's count of data blocks.
-const VERSION: u32 = 2;
+/// Format version of a checkpoint. Version 2 added each layer's count of data blocks, and version 3 the [`Extension`].
+const VERSION: u32 = 3;
+const VERSION_BELOW_LEVEL_7: u32 = 2;
 
 const HASH_BYTES: usize = 32;
 const HEADER_BYTES: usize = 4 + HASH_BYTES;
@@ -61,7 +63,18 @@ struct DiskCheckpoint {
     last_tree: u64,
     layers: Vec<DiskLayer>,
     volumes: Vec<DiskVolume>,
+    #[serde(skip)]
+    extension: Option<Extension>,
+    /// Follows the extension, if there is one.
+    #[serde(skip)]
     live: Vec<(u64, u64)>,
+}
+
+#[derive(Serialize, Deserialize, Default)]
+struct Extension {
+    /// The page numbers of each layer's journal.
+    journals: Vec<(TreeId, Range<u64>)>,
+    resyncs: Vec<(VolumeId, PassProgress)>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -122,6 +135,8 @@ pub struct LoadedCheckpoint {
     pub next_segment: u64,
     /// The store's catalog as of the log position `end`.
     pub catalog: Catalog,
+    /// The journals that have to be read into the catalog.
+    pub journals: Vec<(TreeId, Range<u64>)>,
 }
 
 impl Checkpoints {
@@ -162,19 +177,30 @@ impl Checkpoints {
 }
 
 fn encode(checkpoint: &DiskCheckpoint) -> Vec<u8> {
-    let body = postcard::to_stdvec(checkpoint).expect("plain data can be written");
+    let (version, body) = match &checkpoint.extension {
+        Some(extension) => (VERSION, postcard::to_stdvec(&(checkpoint, extension, &checkpoint.live))),
+        None => (VERSION_BELOW_LEVEL_7, postcard::to_stdvec(&(checkpoint, &checkpoint.live))),
+    };
+    let body = body.expect("plain data can be written");
     let mut bytes = Vec::with_capacity(HEADER_BYTES + body.len());
-    bytes.extend_from_slice(&VERSION.to_le_bytes());
+    bytes.extend_from_slice(&version.to_le_bytes());
     bytes.extend_from_slice(blake3::hash(&body).as_bytes());
     bytes.extend_from_slice(&body);
     bytes
 }
 
 fn decode(bytes: &[u8]) -> Option<DiskCheckpoint> {
-    let body = bytes.get(HEADER_BYTES..)?;
-    let is_sound =
-        bytes[..4] == VERSION.to_le_bytes() && bytes[4..HEADER_BYTES] == *blake3::hash(body).as_bytes();
-    if is_sound { postcard::from_bytes(body).ok() } else { None }
+    let body =
+        bytes.get(HEADER_BYTES..).filter(|body| bytes[4..HEADER_BYTES] == *blake3::hash(body).as_bytes())?;
+    let (checkpoint, rest) = postcard::take_from_bytes(body).ok()?;
+    let (extension, rest) = match u32::from_le_bytes(*bytes.first_chunk()?) {
+        VERSION => postcard::take_from_bytes(rest).map(|(extension, rest)| (Some(extension), rest)).ok()?,
+        VERSION_BELOW_LEVEL_7 => (None, rest),
+        _ => return None,
+    };
+    // The hash does not cover the version, so a wrong one has to show in the length.
+    let (live, []) = postcard::take_from_bytes(rest).ok()? else { return None };
+    Some(DiskCheckpoint { extension, live, ..checkpoint })
 }
 
 impl DiskCheckpoint {
@@ -202,6 +228,14 @@ impl DiskCheckpoint {
             last_tree: catalog.layers.last_named(),
             layers: catalog.layers.iter().map(layer).collect(),
             volumes: catalog.volumes.iter().map(|(id, volume)| DiskVolume::of(*id, volume)).collect(),
+            extension: catalog.is_upgraded.then(|| Extension {
+                journals: catalog.maps.journal_pages().collect(),
+                resyncs: catalog
+                    .volumes
+                    .iter()
+                    .filter_map(|(id, it)| Some((*id, it.replica.progress?)))
+                    .collect(),
+            }),
             live: catalog.maps.live_after_restart().map(|(segment, count)| (segment.0, count)).collect(),
         }
     }
@@ -240,7 +274,14 @@ impl DiskCheckpoint {
             lsn: self.lsn,
             previous: self.previous,
         };
-        LoadedCheckpoint { end, next_segment: self.next_segment, catalog }
+        if self.extension.is_some() {
+            catalog.upgrade();
+        }
+        let Extension { journals, resyncs } = self.extension.unwrap_or_default();
+        for (id, progress) in resyncs {
+            catalog.volume(id).replica.progress = Some(progress);
+        }
+        LoadedCheckpoint { end, next_segment: self.next_segment, catalog, journals }
     }
 }
 

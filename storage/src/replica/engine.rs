@@ -16,7 +16,7 @@ use super::op::{Attached, CopiedRun, Op, OpCompletion, OpError, OpKind, Refused,
 use super::pending_batch::PendingBatch;
 use super::promise::Promises;
 use super::read::reader::Reader;
-use super::space::{Pressure, SpaceWatch};
+use super::space::SpaceWatch;
 use super::state::{Replica, WriteRefused};
 use super::upkeep_state::{GcState, ScanSchedule, UpkeepBudget};
 use crate::limits::SNAPSHOTS_HELD_MAX;
@@ -32,7 +32,6 @@ use crate::wire::{DATA_BYTES_MAX, FETCH_BLOCKS_MAX};
 use bytes::Bytes;
 use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;
-use std::time::Duration;
 use types::limits::BLOCK_BYTES;
 use types::{BlockIndex, Epoch, SnapshotId, VolumeId};
 
@@ -81,13 +80,14 @@ impl<T> Engine<T> {
         checkpoints: Checkpoints,
     ) -> Result<Self, OpenError> {
         let loaded = checkpoints.load(MAP_PAGES_MAX)?;
-        let (from, next_segment, catalog) = match loaded {
-            Some(loaded) => (loaded.end, loaded.next_segment, loaded.catalog),
-            None => (LogEnd::BEGIN, 1, Catalog::new(MAP_PAGES_MAX)),
+        let (from, next_segment, catalog, journals) = match loaded {
+            Some(loaded) => (loaded.end, loaded.next_segment, loaded.catalog, loaded.journals),
+            None => (LogEnd::BEGIN, 1, Catalog::new(MAP_PAGES_MAX), Vec::new()),
         };
         let checkpointed_at = from.segment;
         let reader = Reader::new(catalog, disk.clone());
         let mut must_save = reader.change(Catalog::invalidate_entangled);
+        must_save |= reader.change(|catalog| catalog.read_journals(reader.pages(), journals));
         let mut suspects: Option<HashMap<VolumeId, Tail>> = None;
         let found = reader.change(|catalog| {
             let pages = reader.pages();
@@ -146,6 +146,8 @@ impl<T> Engine<T> {
             writeback_steps_left: None,
         };
         engine.gc.victims_left = engine.segments.len();
+        engine.gc.empty.clone_from(&engine.segments);
+        engine.account_segments();
         engine.space.measure(engine.reader.disk());
         if must_save {
             // Checkpoint the replicas that were invalidated while opening, before any new epoch is promised or write
@@ -159,24 +161,6 @@ impl<T> Engine<T> {
     #[must_use]
     pub fn reader(&self) -> &Reader {
         &self.reader
-    }
-
-    /// Returns the disk's space pressure level.
-    #[must_use]
-    pub fn pressure(&self) -> Pressure {
-        self.space.pressure()
-    }
-
-    /// Returns the number of data bytes that the next commit will write.
-    #[must_use]
-    pub fn gathered_bytes(&self) -> usize {
-        self.gathered.blocks * BLOCK_BYTES
-    }
-
-    /// Returns how long to throttle after writing `bytes`, so that garbage collection keeps up.
-    #[must_use]
-    pub fn pause(&self, bytes: usize) -> Duration {
-        self.space.pause(bytes)
     }
 
     /// Whether another operation fits into the pending batch.
@@ -304,6 +288,15 @@ impl<T> Engine<T> {
             OpKind::Forget { snapshot } => {
                 let kind = RecordKind::Forget { snapshot };
                 self.gathered.mark(volume, Tail::default(), kind, TreeId(0), waiter);
+            }
+            OpKind::Bookmark { bookmark, written } => {
+                self.gathered
+                    .records
+                    .extend(self.reader.look(|it| it.bookmark_record(volume, bookmark, written)));
+                self.gathered.dones.push(waiter);
+            }
+            OpKind::Resume { upto } => {
+                self.gathered.mark(volume, upto, RecordKind::Resume, TreeId(0), waiter)
             }
             OpKind::Complete { tail } => {
                 self.gathered.mark(volume, tail, RecordKind::Complete, TreeId(0), waiter);
@@ -534,6 +527,7 @@ impl<T> Engine<T> {
         }
         let written = self.log.append(records, data, room, survives);
         if self.log.segment().is_some_and(|segment| self.segments.insert(segment)) {
+            self.gc.empty.extend(self.log.segment());
             self.space.measure(self.reader.disk());
         }
         written

@@ -4,26 +4,32 @@
 //!
 //! | headroom in segments | |
 //! |---|---|
-//! | 4 | garbage is collected at once |
-//! | 3½ | the disk is full: owners issue no more data, and resyncs stop |
+//! | 4½, and a quarter of the other space without live data | garbage collection keeps this much free † |
+//! | 4 | each collected segment is freed at once |
+//! | 3½ | the disk is full: owners issue no more data, and resyncs stop † |
 //! | 1½ | data that was already in flight is refused |
 //! | ¾ | discards are refused and merges of layers wait; the rest is for garbage collection |
 //! | 0 | only deletions and checkpoints are written, if necessary into a segment that is not preallocated |
+//!
+//! † Space that is already collected counts, although only a checkpoint frees it.
 //!
 //! Invariant: a batch is admitted only if the next checkpoint still fits. On a large disk the percentages of [`space`](super::space)
 //! apply long before these floors, unless another program fills the file system.
 
 use super::engine::Engine;
 use super::layers::LayerWork;
-use super::space::Pressure;
 use crate::log::WriteClass;
 use crate::log::disk::is_out_of_space;
 use crate::safety::Rule;
 use std::io;
 use types::limits::BLOCK_BYTES;
 
-/// Headroom in segments below which garbage is collected at once.
+/// Headroom in segments below which each collected segment is freed at once.
 const SHORT_SEGMENTS: u64 = 4;
+
+/// Garbage collection keeps one part in this many of the space without live data free. The rest may hold garbage, which
+/// makes collection cheaper.
+const FREE_SHARE_DIVISOR: u64 = 4;
 
 /// Headroom, in half segments, below which the disk counts as full. Half a segment absorbs the writes in flight, so
 /// that three segments stay free: two for the disk's reserve, and one for a Raft log on the same file system.
@@ -66,7 +72,30 @@ impl<T> Engine<T> {
     /// Returns the number of blocks that the log will occupy after a checkpoint.
     pub(super) fn log_blocks(&self) -> u64 {
         let blocks = self.segments.len() as u64 * self.segment_blocks() + self.checkpoint_blocks();
-        blocks.saturating_sub(self.log.blocks_left())
+        blocks.saturating_sub(self.log.blocks_left() + self.collected_blocks())
+    }
+
+    /// Returns the headroom that the log will have once the space that is already collected has been freed.
+    fn expected_headroom(&self) -> u64 {
+        let queued = self.dead_segments.len() as u64 * self.segment_blocks();
+        self.headroom().saturating_add(queued + self.collected_blocks())
+    }
+
+    /// Returns the number of blocks in the log that are garbage and not collected yet.
+    pub(super) fn garbage_blocks(&self) -> u64 {
+        self.log_blocks().saturating_sub(self.space.live / BLOCK_BYTES as u64)
+    }
+
+    /// Returns how far the headroom has fallen from its target (0) toward a full disk (100), or `None` above the target.
+    pub(super) fn shortfall_percent(&self) -> Option<u64> {
+        let segment = self.segment_blocks();
+        let above_full = self.expected_headroom().saturating_sub(FULL_HALF_SEGMENTS * segment / 2);
+        let spare = above_full.saturating_add(self.garbage_blocks()).saturating_sub(segment);
+        let target = segment + spare / FREE_SHARE_DIVISOR;
+        target
+            .checked_sub(above_full)
+            .map(|missing| 100 * missing / target)
+            .filter(|_| Rule::CollectionKeepsPace.holds())
     }
 
     /// Returns the number of free log blocks that must remain after a batch of the given write class.
@@ -96,6 +125,14 @@ impl<T> Engine<T> {
         self.headroom() >= needed
     }
 
+    /// Measures the free space, and lets an idle store collect garbage if that has become too little.
+    pub(super) fn check_space(&mut self) {
+        self.space.poll_now(self.reader.disk());
+        if self.shortfall_percent().is_some() {
+            self.gc.victims_left = self.segments.len();
+        }
+    }
+
     /// Re-evaluates whether the log's headroom is so low that the disk counts as full.
     pub(super) fn watch_headroom(&mut self) {
         if self.admission.is_tight {
@@ -104,7 +141,10 @@ impl<T> Engine<T> {
         let (headroom, segment) = (self.headroom(), self.segment_blocks());
         // Add hysteresis, so that a disk near the limit doesn't flip between full and not full with every write.
         let margin = if self.admission.is_tight { segment / 4 } else { 0 };
-        self.admission.is_tight = headroom < FULL_HALF_SEGMENTS * segment / 2 + margin;
+        let is_tight = self.expected_headroom() < FULL_HALF_SEGMENTS * segment / 2 + margin;
+        if std::mem::replace(&mut self.admission.is_tight, is_tight) != is_tight {
+            self.reader.change(|catalog| catalog.is_out_of_space = is_tight);
+        }
         self.admission.had_headroom |= headroom >= segment;
     }
 
@@ -115,8 +155,7 @@ impl<T> Engine<T> {
 
     /// Returns whether space is so short that freeing log segments takes priority over I/O latency.
     pub(super) fn is_short_of_space(&self) -> bool {
-        self.space.pressure() >= Pressure::Throttled
-            || self.headroom() < SHORT_SEGMENTS * self.segment_blocks()
+        self.headroom() < SHORT_SEGMENTS * self.segment_blocks()
     }
 
     /// Returns the maximum number of blocks that collecting one segment may write, including the map pages that it

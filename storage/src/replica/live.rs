@@ -1,13 +1,14 @@
 //! Per-segment counts of retained blocks, which keep log segments from being freed.
 
 use crate::log::SegmentId;
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 
 /// Number of retained blocks in each segment.
 #[derive(Debug, Default)]
 pub struct LiveSegments {
     counts: HashMap<SegmentId, u64>,
     total: u64,
+    emptied: BTreeSet<SegmentId>,
 }
 
 impl LiveSegments {
@@ -27,7 +28,13 @@ impl LiveSegments {
         self.total -= blocks;
         if *count == 0 {
             self.counts.remove(&segment);
+            self.emptied.insert(segment);
         }
+    }
+
+    /// Returns the segments that have lost their last retained block since the last call.
+    pub fn take_emptied(&mut self) -> BTreeSet<SegmentId> {
+        std::mem::take(&mut self.emptied)
     }
 
     /// Returns the number of blocks in a log segment that are still in use.

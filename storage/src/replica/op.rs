@@ -3,7 +3,7 @@
 use super::state::{Session, WriteRefused};
 use crate::hashed::HashedBlocks;
 use crate::map::BlockVersion;
-use crate::types::{AttachRefused, Lineage, Tail, VolumeOp};
+use crate::types::{AttachRefused, Bookmark, Lineage, Tail, VolumeOp};
 use crate::wire::AWAITS_ORIGIN;
 use bytes::Bytes;
 use types::{BlockIndex, Epoch, Sequence, SnapshotId, VolumeId};
@@ -123,6 +123,10 @@ pub enum OpKind {
     Begin { last: Tail },
     /// Marks the replica as complete up to `tail`. Completes with `Done` once that is durable.
     Complete { tail: Tail },
+    /// Records the progress of a resync, if the replica has the live writes up to `written`. Completes with `Done`.
+    Bookmark { bookmark: Bookmark, written: Sequence },
+    /// Durably invalidates what an interrupted resync has stored of the writes after `upto`. Completes with `Done`.
+    Resume { upto: Tail },
 }
 
 /// A run of consecutive blocks with the same version, copied from another replica. If `content` is `None`, the blocks

@@ -56,6 +56,10 @@ impl Reader {
     /// Reads missing map pages synchronously into the cache. Returns `false` if one was unreadable or invalid, and must
     /// be reread under the catalog lock.
     pub(super) fn fetch(&self, missing: &[MissingPage]) -> bool {
+        // Let the device read the other pages while this thread waits for the first.
+        for Location { segment, offset } in missing.iter().skip(1).map(|page| page.place.location()) {
+            self.disk().read_ahead(segment, offset.into(), PAGE_BYTES);
+        }
         missing.iter().all(|page| {
             let mut bytes = Box::new([0; PAGE_BYTES]);
             let read = self.pages().read_page(page.place, &mut bytes);
@@ -88,8 +92,15 @@ impl Reader {
 
     /// Prefetches the map pages that `records` will modify, so that no I/O is needed under the catalog lock.
     pub(super) fn prepare(&self, records: &[Record]) {
+        self.prefetch(|catalog| catalog.missed_by(records));
+    }
+
+    /// Reads the pages that `missed` returns, level by level.
+    pub(super) fn prefetch(&self, missed: impl Fn(&mut Catalog) -> Vec<MissingPage>) {
         for _ in 0..ROUNDS_MAX {
-            let missing = self.change(|catalog| catalog.missed_by(records));
+            let mut missing = self.change(&missed);
+            missing.sort_unstable_by_key(|page| page.key);
+            missing.dedup();
             // Stop prefetching if a map page is unreadable; the error is reported later, when the record is applied.
             if missing.is_empty() || !self.fetch(&missing) {
                 return;
@@ -150,8 +161,6 @@ impl Catalog {
                 missed.extend(self.missed_in(tree, record.first, record.count));
             }
         }
-        missed.sort_unstable_by_key(|page| page.key);
-        missed.dedup();
         missed
     }
 
@@ -176,9 +185,6 @@ impl Catalog {
     ) -> impl Iterator<Item = MissingPage> {
         let end = first.0 + u64::from(count);
         let leaves = first.0 / LEAF_BLOCKS..end.div_ceil(LEAF_BLOCKS);
-        leaves.filter_map(move |index| match self.maps.load(&InMemory, PageKey { tree, level: 0, index }) {
-            Err(MapError::Missing(page)) => Some(page),
-            _ => None,
-        })
+        leaves.filter_map(move |index| self.maps.missing_for(PageKey { tree, level: 0, index }))
     }
 }

@@ -1,17 +1,16 @@
-//! Tracks the usage of the store's disk and derives the space pressure level.
+//! Tracks the usage of the store's disk and derives the space pressure level. Garbage counts as free.
 //!
 //! | percent | |
 //! |---|---|
 //! | 75 | a warning |
 //! | 85 | no new volumes |
-//! | 90 | writes are throttled, so that garbage collection keeps up |
+//! | 90 | a disk that was full stays so |
 //! | 95 | guests get ENOSPC for data writes; discards, deletions, garbage collection and checkpoints use the rest |
 //!
 //! The last few free segments have their own rules; see [`headroom`](super::headroom).
 
 use crate::log::Disk;
 use crate::log::disk::DiskUsage;
-use std::time::Duration;
 
 /// Disk usage in percent at which operators are warned.
 pub const WARN_PERCENT: u64 = 75;
@@ -19,9 +18,8 @@ pub const WARN_PERCENT: u64 = 75;
 /// Disk usage in percent at or above which the disk receives no replicas of new volumes.
 pub const NO_NEW_VOLUMES_PERCENT: u64 = 85;
 
-/// Disk usage in percent at which write throttling starts. A disk that became full accepts writes again only below this
-/// level, so that a resync doesn't refill it at once.
-pub const THROTTLE_PERCENT: u64 = 90;
+/// Disk usage in percent below which a full disk accepts writes again, so that a resync doesn't refill it at once.
+const NEARLY_FULL_PERCENT: u64 = 90;
 
 /// Disk usage in percent at which volume owners start returning ENOSPC to their guests. The remaining space is kept for
 /// writes in flight, garbage collection and checkpoints.
@@ -34,10 +32,6 @@ const POLL_INTERVAL_COMMITS: u32 = 64;
 /// space grows. These polls take a few seconds while volume owners keep sending requests.
 const POLLS_AFTER_REFUSAL: u32 = 8;
 
-/// Write delay per MiB, for each percentage point of disk usage above the throttling threshold. At 94 % usage, this
-/// limits writes to 50 MiB/s.
-const PAUSE_PER_MIB: Duration = Duration::from_millis(5);
-
 /// The space pressure level of a store's disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub enum Pressure {
@@ -48,8 +42,8 @@ pub enum Pressure {
     Warn,
     /// The disk accepts no replicas of new volumes.
     NoNewVolumes,
-    /// The disk is nearly full, so writes are throttled.
-    Throttled,
+    /// The disk is nearly full, and garbage collection makes writes slow.
+    NearlyFull,
     /// The disk is full: writes that carry data are refused.
     Full,
 }
@@ -61,7 +55,7 @@ impl Pressure {
         let is_above = |percent: u64| used.saturating_mul(100) >= capacity.saturating_mul(percent);
         match () {
             () if is_above(FULL_PERCENT) => Self::Full,
-            () if is_above(THROTTLE_PERCENT) => Self::Throttled,
+            () if is_above(NEARLY_FULL_PERCENT) => Self::NearlyFull,
             () if is_above(NO_NEW_VOLUMES_PERCENT) => Self::NoNewVolumes,
             () if is_above(WARN_PERCENT) => Self::Warn,
             () => Self::Low,
@@ -75,7 +69,7 @@ impl Pressure {
             Self::Low => "ok",
             Self::Warn => "filling",
             Self::NoNewVolumes => "no-new-volumes",
-            Self::Throttled => "throttled",
+            Self::NearlyFull => "nearly-full",
             Self::Full => "full",
         }
     }
@@ -84,6 +78,8 @@ impl Pressure {
 /// Polls a disk's usage and tracks its pressure level.
 #[derive(Debug, Default)]
 pub struct SpaceWatch {
+    /// Live bytes in the log, which the engine keeps up to date.
+    pub live: u64,
     pressure: Pressure,
     percent: u64,
     /// Free space on the disk at the last poll, in bytes.
@@ -102,12 +98,7 @@ struct Refusal {
 }
 
 impl SpaceWatch {
-    /// Returns the pressure level at the last poll.
-    pub fn pressure(&self) -> Pressure {
-        self.pressure
-    }
-
-    /// Returns the disk usage in percent at the last poll.
+    /// Returns the disk usage in percent at the last poll, garbage included.
     pub fn percent(&self) -> u64 {
         self.percent
     }
@@ -140,7 +131,8 @@ impl SpaceWatch {
 
     /// Polls the disk's usage if a poll is due.
     pub fn poll(&mut self, disk: &dyn Disk) {
-        match self.until_look.checked_sub(1) {
+        // A deletion can end the full state without freeing any segment.
+        match self.until_look.checked_sub(1).filter(|_| !self.full || self.refusal.is_some()) {
             Some(left) => self.until_look = left,
             None => self.poll_now(disk),
         }
@@ -155,8 +147,9 @@ impl SpaceWatch {
         }
     }
 
-    fn update(&mut self, DiskUsage { used, capacity }: DiskUsage) {
-        self.free = capacity.saturating_sub(used);
+    fn update(&mut self, usage: DiskUsage) {
+        let (used, capacity) = (usage.used - usage.garbage(self.live), usage.capacity);
+        self.free = usage.free();
         if let Some(refusal) = &mut self.refusal {
             let has_more = self.free > refusal.free;
             if !has_more && refusal.looks > 0 {
@@ -174,20 +167,10 @@ impl SpaceWatch {
                 "the space pressure of the block store's disk has changed"
             );
         }
-        let limit = if self.full { Pressure::Throttled } else { Pressure::Full };
+        let limit = if self.full { Pressure::NearlyFull } else { Pressure::Full };
         self.full = pressure >= limit;
         self.pressure = pressure;
-        self.percent = used.saturating_mul(100) / capacity.max(1);
-    }
-
-    /// Returns how long to pause after writing `bytes`, to throttle writes on a nearly full disk.
-    pub fn pause(&self, bytes: usize) -> Duration {
-        if self.pressure < Pressure::Throttled {
-            return Duration::ZERO;
-        }
-        let above = u32::try_from(self.percent.saturating_sub(THROTTLE_PERCENT) + 1).unwrap_or(u32::MAX);
-        let mib = bytes as f64 / f64::from(1 << 20);
-        (PAUSE_PER_MIB * above.min(10)).mul_f64(mib)
+        self.percent = usage.used.saturating_mul(100) / capacity.max(1);
     }
 }
 
@@ -196,8 +179,8 @@ mod tests {
     use super::*;
 
     fn after(watch: &mut SpaceWatch, used: u64) -> (Pressure, bool) {
-        watch.update(DiskUsage { used, capacity: 1_000 });
-        (watch.pressure(), watch.is_full())
+        watch.update(DiskUsage { used, log: 0, capacity: 1_000 });
+        (watch.pressure, watch.is_full())
     }
 
     #[test]
@@ -206,9 +189,9 @@ mod tests {
         assert_eq!(after(&mut watch, 749), (Pressure::Low, false));
         assert_eq!(after(&mut watch, 750), (Pressure::Warn, false));
         assert_eq!(after(&mut watch, 850), (Pressure::NoNewVolumes, false));
-        assert_eq!(after(&mut watch, 940), (Pressure::Throttled, false));
+        assert_eq!(after(&mut watch, 940), (Pressure::NearlyFull, false));
         assert_eq!(after(&mut watch, 950), (Pressure::Full, true));
-        assert_eq!(after(&mut watch, 910), (Pressure::Throttled, true));
+        assert_eq!(after(&mut watch, 910), (Pressure::NearlyFull, true));
         assert_eq!(after(&mut watch, 899), (Pressure::NoNewVolumes, false));
     }
 
@@ -232,13 +215,9 @@ mod tests {
     }
 
     #[test]
-    fn writes_are_slowed_down_the_more_the_fuller_it_is() {
-        let mut watch = SpaceWatch::default();
-        let mut pause = |used| {
-            after(&mut watch, used);
-            watch.pause(1 << 20)
-        };
-        assert_eq!(pause(890), Duration::ZERO);
-        assert!(pause(900) > Duration::ZERO && pause(940) > pause(900));
+    fn garbage_counts_as_free() {
+        let mut watch = SpaceWatch { live: 500, ..SpaceWatch::default() };
+        watch.update(DiskUsage { used: 990, log: 700, capacity: 1_000 });
+        assert_eq!((watch.pressure, watch.is_full(), watch.free()), (Pressure::Warn, false, 10));
     }
 }

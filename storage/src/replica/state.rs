@@ -12,7 +12,8 @@
 
 use crate::limits::SNAPSHOTS_HELD_MAX;
 use crate::safety::Rule;
-use crate::types::Tail;
+use crate::types::{Bookmark, Tail};
+use serde::{Deserialize, Serialize};
 use types::{Epoch, Sequence};
 
 /// Identifies one attachment of a volume owner to a replica, so that operations from an earlier attachment can be
@@ -39,6 +40,16 @@ pub struct Replica {
     /// Set if the replica has lost its data after this write position. Only a resync that starts at or before that
     /// position repairs the replica.
     lost_after: Option<Tail>,
+    /// What the current pass of a resync has copied beyond `incomplete_after`.
+    pub(crate) progress: Option<PassProgress>,
+}
+
+/// The progress of a resync pass, as a checkpoint stores it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct PassProgress {
+    pub bookmark: Bookmark,
+    /// All void blocks were written after this, so a search for them can skip most of what has been copied.
+    pub voids_after: Sequence,
 }
 
 /// The reason why a replica refused an operation. The owner must attach again, unless it is fenced.
@@ -77,6 +88,11 @@ impl Replica {
     #[must_use]
     pub fn last_write(&self) -> Tail {
         self.tail
+    }
+
+    /// Returns a sequence number after which all of the replica's void blocks were written.
+    pub(crate) fn voids_after(&self) -> Sequence {
+        self.progress.map_or(self.tail().sequence, |progress| progress.voids_after)
     }
 
     /// Returns whether a resync of this replica has started but not completed.
@@ -167,7 +183,7 @@ impl Replica {
     /// Records that a resync has copied everything up to the snapshot at position `tail`, or resumes from there. The
     /// replica stays marked incomplete, so that after an interruption it doesn't claim the writes that `begin` skipped.
     pub fn reached(&mut self, tail: Tail) {
-        self.tail = tail;
+        (self.tail, self.progress) = (tail, None);
         self.incomplete_after = Some(self.lost_after.map_or(tail, |lost| tail.min(lost)));
     }
 
@@ -183,7 +199,7 @@ impl Replica {
 
     /// Marks the replica as complete after an operator has accepted the data loss.
     pub fn accept(&mut self) {
-        (self.lost_after, self.incomplete_after) = (None, None);
+        (self.lost_after, self.incomplete_after, self.progress) = (None, None, None);
     }
 
     /// Whether the replica was invalidated since its owner attached.
@@ -215,7 +231,7 @@ impl Replica {
 
     /// Ends a resync: the replica is complete up to `tail`, or up to its last ordered write if that is later.
     pub fn complete(&mut self, tail: Tail) {
-        self.incomplete_after = self.lost_after;
+        (self.incomplete_after, self.progress) = (self.lost_after, None);
         self.tail = self.tail.max(tail);
     }
 }

@@ -77,6 +77,8 @@ enum Message {
         volume: VolumeId,
         done: Done<()>,
     },
+    UpgradeFormat,
+    CheckSpace,
     /// Wakes the store's thread because background work is due or the engine has failed.
     Wake,
     Close,
@@ -173,6 +175,16 @@ impl Store {
     /// Fails if the store has failed, or if there is no space for the deletion record.
     pub async fn delete(&self, volume: VolumeId) -> Result<(), OpError> {
         self.ask(|done| Message::Delete { volume, done }).await
+    }
+
+    /// Queues the switch to the formats of feature level 7.
+    pub async fn upgrade_format(&self) {
+        self.send(Message::UpgradeFormat).await;
+    }
+
+    /// Has an idle store notice that other files need the space of its garbage.
+    pub async fn check_space(&self) {
+        self.send(Message::CheckSpace).await;
     }
 
     async fn ask<T>(&self, message: impl FnOnce(Done<T>) -> Message) -> Result<T, OpError> {
@@ -299,6 +311,8 @@ fn work(
                 drop(done.send(engine.attach(volume, epoch, history, tell)?));
             }
             Message::Delete { volume, done } => engine.delete(volume, OpWaiter::Done(done), tell)?,
+            Message::UpgradeFormat => engine.upgrade_format()?,
+            Message::CheckSpace => engine.check_space(),
             Message::Wake => {}
             Message::Close => {
                 engine.commit(tell)?;
@@ -309,16 +323,10 @@ fn work(
         }
         next = if engine.has_capacity() { queue.try_recv().ok() } else { None };
     }
-    let written = engine.gathered_bytes();
     let share = engine.write(tell)?;
     teller.send();
     worker.count_done(messages);
     engine.upkeep(share)?;
-    let pause = engine.pause(written);
-    if !pause.is_zero() {
-        // Throttle writes on a nearly full disk, so that garbage collection keeps up with them.
-        std::thread::sleep(pause);
-    }
     Ok(Next::GoOn)
 }
 

@@ -224,7 +224,8 @@ impl Disk for RamDisk {
     fn usage(&self) -> io::Result<DiskUsage> {
         let segments = self.segments.lock().unwrap().len() as u64;
         let capacity = self.segments_max.load(Ordering::Relaxed) * self.segment_bytes();
-        Ok(DiskUsage { used: segments * self.segment_bytes(), capacity })
+        let log = segments * self.segment_bytes();
+        Ok(DiskUsage { used: log, log, capacity })
     }
 }
 
@@ -248,6 +249,13 @@ impl Store {
     }
 
     pub fn on(disk: RamDisk) -> Self {
+        let mut store = Self::at_level_6(disk);
+        store.engine.upgrade_format().unwrap();
+        store
+    }
+
+    /// Creates a store without journals, whose every update changes a leaf page.
+    pub fn at_level_6(disk: RamDisk) -> Self {
         let (disk, folder) = (Arc::new(disk), tempfile::tempdir().unwrap());
         let engine = open(&disk, &folder);
         Self { disk, folder, engine, attached: HashMap::new(), sequences: HashMap::new() }

@@ -30,7 +30,7 @@ const PAGES_HEADER_BLOCKS: u64 = 3;
 /// tens of microseconds for the lock.
 const PAGES_PER_LOCK: usize = 64;
 
-/// Number of scans over all log segments that an idle store performs before its thread sleeps.
+/// Number of times that an idle store looks for background work before its thread sleeps.
 const IDLE_SCANS: u32 = 2;
 
 /// Minimum number of dead segments that justifies a checkpoint. A checkpoint writes every dirty map page, which under
@@ -40,6 +40,9 @@ const DEAD_SEGMENTS_MIN: usize = 4;
 /// At most `1 / DEAD_SHARE_DIVISOR` of all log segments may hold no live data and be waiting for a checkpoint to free
 /// them; more would waste space.
 const DEAD_SHARE_DIVISOR: usize = 4;
+
+/// A checkpoint is cheap if it frees this many times the space of the map pages that it writes.
+const CHEAP_DIVISOR: usize = 8;
 
 /// Minimum number of block map leaves that background layer maintenance may process per commit. Each block written adds
 /// one leaf to this budget.
@@ -55,8 +58,10 @@ impl<T> Engine<T> {
     pub(super) fn upkeep(&mut self, share: UpkeepBudget) -> Result<(), LogError> {
         let leaves = share.blocks + LEAVES_MIN;
         self.tidy_layers(leaves);
+        self.account_segments();
         let should_scan = self.scans.is_due(self.log.segment(), share);
         self.collect_garbage(share.blocks, should_scan)?;
+        self.tidy_journals();
         self.advance_checkpoint(should_scan)?;
         self.remove_some(share);
         if self.log.unsynced_bytes() >= UNSYNCED_BYTES_MAX { self.sync() } else { Ok(()) }
@@ -93,7 +98,10 @@ impl<T> Engine<T> {
         }
         let steps = match self.writeback_steps_left {
             Some(steps) => steps,
-            None if self.wants_checkpoint(should_scan) => pages / STEP_PAGES,
+            None if self.wants_checkpoint(should_scan) => {
+                self.log_deltas();
+                pages / STEP_PAGES
+            }
             None => return Ok(()),
         };
         if steps == 0 || pages <= STEP_PAGES || self.is_short_of_space() {
@@ -137,13 +145,11 @@ impl<T> Engine<T> {
         {
             return true;
         }
-        should_scan && self.dead_segments() >= enough
-    }
-
-    /// Returns the number of log segments that a checkpoint would free.
-    fn dead_segments(&self) -> usize {
-        let Some(current) = self.log.segment() else { return 0 };
-        self.reader.look(|catalog| self.dead_before(catalog, current).len())
+        // An idle disk with little free space must not fill up with relocated blocks while their originals remain.
+        let is_cheap =
+            || self.dirty_pages() * CHEAP_DIVISOR < self.gc.cleaned.len() * self.segment_blocks() as usize;
+        let is_due = self.scans.idle > 0 && self.gc.is_pressed && is_cheap();
+        is_due || ((should_scan || enough == 1) && self.dead_segments() >= enough)
     }
 
     /// Returns how many log segments must be free of live data before a checkpoint to reclaim them is worth its cost.
@@ -171,6 +177,7 @@ impl<T> Engine<T> {
         }
         self.admission.lacks_checkpoint = false;
         self.sync()?;
+        self.account_segments();
         let (end, next_segment) = (self.log.end(), self.log.next_segment());
         // List the dead segments and encode the checkpoint under one lock. Segments that a reader releases afterwards
         // may still be needed by this checkpoint.
@@ -193,6 +200,7 @@ impl<T> Engine<T> {
     }
 
     fn write_pages(&mut self) -> Result<(), LogError> {
+        self.log_deltas();
         if !self.checkpoint_fits() {
             return Err(LogError::NoSpace);
         }
@@ -247,7 +255,7 @@ impl<T> Engine<T> {
     #[cfg(test)]
     pub fn segments_wanted(&self) -> usize {
         let blocks = self.reader.disk().segment_bytes() / BLOCK_BYTES as u64;
-        let live = self.reader.look(|catalog| catalog.maps.live_total() + catalog.recent_segments.total());
+        let live = self.reader.look(Catalog::live_blocks);
         let stuck = self.gc.stuck.len() as u64;
         // Allow enough segments for twice the live data, plus those that await a checkpoint or can't be
         // garbage-collected.
@@ -257,8 +265,7 @@ impl<T> Engine<T> {
     /// Returns the number of live bytes in the log.
     #[cfg(test)]
     pub fn live_bytes(&self) -> u64 {
-        self.reader.look(|catalog| catalog.maps.live_total() + catalog.recent_segments.total())
-            * BLOCK_BYTES as u64
+        self.reader.look(Catalog::live_blocks) * BLOCK_BYTES as u64
     }
 
     /// Returns the number of dirty map pages.

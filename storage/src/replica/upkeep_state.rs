@@ -3,7 +3,7 @@
 use crate::log::{SegmentId, Window};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Number of commits between two scans of all log segments, unless the log moves to a new segment sooner.
+/// Number of commits between two searches for background work, unless the log moves to a new segment sooner.
 const SCAN_INTERVAL_COMMITS: u32 = 64;
 
 /// The amount of background work that is due after a commit.
@@ -29,7 +29,7 @@ impl UpkeepBudget {
     }
 }
 
-/// Rate-limits scans of all segments, which are slow in a large store.
+/// Rate-limits the search for background work that is not urgent, and retries of work that has failed.
 #[derive(Debug, Default)]
 pub(super) struct ScanSchedule {
     at: Option<SegmentId>,
@@ -61,8 +61,16 @@ pub(super) struct GcState {
     pub(super) cursor: Option<Cursor>,
     /// Read-ahead buffer over the victim segment.
     pub(super) window: Option<Window>,
-    /// Number of blocks that garbage collection must examine per 100 blocks written, in order to keep up.
-    pub(super) pace: u64,
+    /// Number of blocks that the victim segment had free when it was chosen.
+    pub(super) gain: u64,
+    /// Whether the last victim was chosen for lack of free space.
+    pub(super) is_pressed: bool,
+    /// The next victims, best last.
+    pub(super) ranked: Vec<SegmentId>,
+    /// The blocks of garbage and the budget for relocations when a ranking last found no victim.
+    pub(super) fruitless_at: Option<[u64; 2]>,
+    /// The segments without live data, as of the last `account_segments`.
+    pub(super) empty: BTreeSet<SegmentId>,
     /// Segments that garbage collection has finished with; they are removed after the next checkpoint.
     pub(super) cleaned: BTreeSet<SegmentId>,
     /// Log segments on which garbage collection failed, each with its number of live blocks at the time of the failure.

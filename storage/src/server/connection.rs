@@ -6,7 +6,7 @@ use crate::frames::{FRAMES_MAX, Frame, FrameReader, FrameWriter, WriteChunks};
 use crate::incoming::Incoming;
 use crate::replica::{Attached, OpKind, ReadMode, Watermark};
 use crate::types::AttachRefused;
-use crate::wire::{Answer, Request, RequestId, Response, VERSION_6_OFFER, WIRE_VERSION};
+use crate::wire::{Answer, Request, RequestId, Response, VERSION_6_OFFER, VERSION_7_OFFER, WIRE_VERSION};
 use bytes::Bytes;
 use std::io;
 use std::sync::Arc;
@@ -106,7 +106,9 @@ impl Connection {
         };
         let incarnation = self.shared.incarnation.clone();
         send(answers, Response::Welcome { version: WIRE_VERSION, incarnation }, Bytes::new()).await?;
-        send(answers, Response::Answer { id: VERSION_6_OFFER, answer: Answer::Done }, Bytes::new()).await?;
+        for id in [VERSION_6_OFFER, VERSION_7_OFFER] {
+            send(answers, Response::Answer { id, answer: Answer::Done }, Bytes::new()).await?;
+        }
         loop {
             let mut next = Some(read.next().await?);
             // Submit requests that arrived together as one batch, so that a write and its flush wake the store only

@@ -90,6 +90,6 @@ impl Disk for ReadOnly {
 
     fn usage(&self) -> io::Result<DiskUsage> {
         // Report an empty disk: this read-only wrapper drops all writes, so it never runs out of space.
-        Ok(DiskUsage { used: 0, capacity: u32::MAX.into() })
+        Ok(DiskUsage { used: 0, log: 0, capacity: u32::MAX.into() })
     }
 }

@@ -253,6 +253,16 @@ impl ReplicaServer {
         deleted.map_err(|error| StoreError::Failed { cause: error.to_string() })
     }
 
+    /// Has an idle store notice that other files need the space of its garbage.
+    pub async fn check_space(&self) {
+        self.shared.store.check_space().await;
+    }
+
+    /// Switches the store to the formats of feature level 7, for good.
+    pub async fn upgrade_format(&self) {
+        self.shared.store.upgrade_format().await;
+    }
+
     /// Returns the bytes stored for each volume and its snapshots, excluding blocks that a clone shares with its
     /// origin.
     #[must_use]

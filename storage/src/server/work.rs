@@ -62,6 +62,8 @@ pub enum ReadQuery {
     NextWrite { after: Sequence },
     /// Reads the version and checksum of a block.
     Inspect { view: View, block: BlockIndex },
+    /// Reads the progress of an interrupted resync.
+    Bookmark,
 }
 
 /// A protocol violation by an owner.
@@ -111,6 +113,7 @@ impl Owner {
             | Request::Changed { .. }
             | Request::Voided { .. }
             | Request::Inspect { .. }
+            | Request::GetBookmark { .. }
             | Request::NextWrite { .. } => self.plan_reading(request)?,
             Request::Extend { .. }
             | Request::ExtendOp { .. }
@@ -122,6 +125,8 @@ impl Owner {
             | Request::Freeze { .. }
             | Request::Forget { .. }
             | Request::Begin { .. }
+            | Request::SetBookmark { .. }
+            | Request::Resume { .. }
             | Request::Complete { .. } => self.plan_op(request, data)?,
         })
     }
@@ -152,6 +157,8 @@ impl Owner {
             Request::Rebase { id, parent, begun } => (id, OpKind::Rebase { parent, begun }),
             Request::Freeze { id, snapshot, tail } => (id, OpKind::Freeze { snapshot, tail }),
             Request::Forget { id, snapshot } => (id, OpKind::Forget { snapshot }),
+            Request::SetBookmark { id, bookmark, written } => (id, OpKind::Bookmark { bookmark, written }),
+            Request::Resume { id, upto } => (id, OpKind::Resume { upto }),
             Request::Begin { id, last } => (id, OpKind::Begin { last }),
             Request::Complete { id, tail } => (id, OpKind::Complete { tail }),
             _ => return Err(ProtocolError::Twice),
@@ -182,6 +189,7 @@ impl Owner {
             Request::Changed { id, view, since, after, upto, from } => {
                 (id, ReadQuery::Changed { view, since, after, upto, from })
             }
+            Request::GetBookmark { id } => (id, ReadQuery::Bookmark),
             Request::Voided { id, from } => (id, ReadQuery::Voided { from }),
             Request::NextWrite { id, after } => (id, ReadQuery::NextWrite { after }),
             Request::Inspect { id, view, block } => {
@@ -287,6 +295,10 @@ impl Owner {
         let result =
             match reading {
                 ReadQuery::NextWrite { after } => self.read_next_write(reader, after),
+                ReadQuery::Bookmark => Ok((
+                    Answer::Bookmark(reader.position(self.volume).0.progress.map(|it| it.bookmark)),
+                    Bytes::new(),
+                )),
                 ReadQuery::Verify { view, from } => self.verify(reader, view, from),
                 ReadQuery::Inspect { view, block } => self.inspect(reader, view, block),
                 ReadQuery::Allocated { view, from, end } => {

@@ -410,14 +410,18 @@ impl Disk for SimDisk {
     fn usage(&self) -> io::Result<DiskUsage> {
         if let (used, Some(capacity)) = self.with(|state| (state.segments.len() as u64, state.capacity)) {
             let bytes = self.segment_bytes();
-            return Ok(DiskUsage { used: used * bytes, capacity: capacity.max(used) * bytes });
+            return Ok(DiskUsage {
+                used: used * bytes,
+                log: used * bytes,
+                capacity: capacity.max(used) * bytes,
+            });
         }
         let used = self.with(|state| match (state.is_full, state.is_roomy) {
             (true, _) => 96 << 20,
             (false, true) => 40 << 20,
             (false, false) => 70 << 20,
         });
-        Ok(DiskUsage { used, capacity: 100 << 20 })
+        Ok(DiskUsage { used, log: 0, capacity: 100 << 20 })
     }
 }
 

@@ -59,6 +59,7 @@ fn open(disk: &SimDisk) -> Result<Engine<()>, String> {
 impl Run {
     fn new(disk: &SimDisk) -> Self {
         let mut engine = open(disk).unwrap();
+        engine.upgrade_format().unwrap();
         let session =
             engine.attach(VOLUME, EPOCH, ReplicaHistory::Blank, &mut |(), _| {}).unwrap().unwrap().session;
         Self { engine, session, states: vec![State::default()], durable: Sequence(0) }

@@ -113,7 +113,11 @@ impl World {
         let Some(store) = self.stores.get_mut(&id).filter(|store| !store.is_up()) else { return };
         let disk = store.disk.clone();
         match Engine::open(Arc::new(disk.clone()), Promises::new(disk.clone()), Checkpoints::new(disk)) {
-            Ok(engine) => {
+            Ok(mut engine) => {
+                // The first store keeps the older format until it restarts.
+                if id != StoreId(1) || store.run > 0 {
+                    engine.upgrade_format().unwrap();
+                }
                 let is_damaged = engine.reader().position(VOLUME).0.is_damaged();
                 store.engine = Some(engine);
                 // Check right away that the restart lost no data. Otherwise the healthy replicas would mask such a loss

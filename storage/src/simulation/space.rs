@@ -248,13 +248,13 @@ impl Run {
         }
     }
 
-    fn check_content(&self) {
+    fn check_blocks(&self, end: u64) {
         for (id, volume) in &self.volumes {
             let snapshots =
                 volume.snapshots.iter().map(|(snapshot, (_, kept))| (View::Snapshot(*snapshot), kept));
             for (view, wanted) in snapshots.chain([(View::Live, &volume.live)]) {
                 let read =
-                    self.engine.reader().read(*id, EPOCH, view, BlockIndex(0)..BlockIndex(BLOCKS)).unwrap();
+                    self.engine.reader().read(*id, EPOCH, view, BlockIndex(0)..BlockIndex(end)).unwrap();
                 let data =
                     (0..).zip(read).filter_map(|(at, block)| Some((at, content_of(&block.unwrap().data?))));
                 assert!(data.collect::<Blocks>() == *wanted, "{id} {view:?} differs from what was written");
@@ -265,7 +265,7 @@ impl Run {
     /// Checks that a disk stays full only if garbage collection has little left to reclaim.
     fn check_collected(&mut self) {
         self.settle();
-        let DiskUsage { used, capacity } = self.disk.usage().unwrap();
+        let DiskUsage { used, capacity, .. } = self.disk.usage().unwrap();
         let segment = self.disk.segment_bytes();
         let (live, is_full) = (self.engine.live_bytes(), capacity - used < 2 * segment);
         assert!(
@@ -277,7 +277,7 @@ impl Run {
     /// Deletes or discards each volume in turn and checks that its space is reclaimed, while unrelated files still
     /// occupy the disk.
     fn finish(&mut self) {
-        self.check_content();
+        self.check_blocks(BLOCKS);
         let discards = self.random.percent(50);
         for id in self.volumes.keys().copied().collect::<Vec<_>>() {
             if self.random.percent(30) {
@@ -294,7 +294,7 @@ impl Run {
                 self.delete(id);
             }
             self.check_collected();
-            self.check_content();
+            self.check_blocks(BLOCKS);
         }
         for id in self.volumes.keys().copied().collect::<Vec<_>>() {
             self.delete(id);
@@ -311,7 +311,12 @@ impl Run {
 fn run(seed: u64) -> Result<(), String> {
     catch_panics(|| {
         let mut run = Run::new(seed);
-        (0..run.random.range(20, 60)).for_each(|_| run.step());
+        for step in 0..run.random.range(20, 60) {
+            if step == seed % 3 * 25 {
+                run.engine.upgrade_format().unwrap();
+            }
+            run.step();
+        }
         run.finish();
         Ok(())
     })
@@ -328,4 +333,41 @@ fn deleting_and_discarding_free_space_at_any_fill_level() {
 #[test]
 fn without_room_for_checkpoints_a_disk_stays_full() {
     assert!((0..SEEDS).any(|seed| Rule::CheckpointHasRoom.taken_out(|| run(seed)).is_err()));
+}
+
+/// Fills 80 % of a disk and overwrites it at random, across crashes and power cuts. Each volume's recent writes stay in
+/// the log, so the volume is many times as large as they are.
+fn age(seed: u64) -> Result<(), String> {
+    const AGED_BLOCKS: u64 = 5 * BLOCKS;
+    const RUN: u64 = 16;
+    catch_panics(|| {
+        let (mut run, id) = (Run::new(seed), VolumeId(1));
+        run.disk.set_capacity(AGED_BLOCKS * 4096 * 100 / 80 / run.disk.segment_bytes());
+        assert!((0..AGED_BLOCKS).step_by(64).all(|first| run.write(id, first..first + 64)));
+        for round in 0..6 {
+            for _ in 0..AGED_BLOCKS / RUN / 4 {
+                let first = run.random.below(AGED_BLOCKS - RUN);
+                assert!(
+                    run.write(id, first..first + RUN) && !run.is_full,
+                    "the disk is full in round {round}"
+                );
+            }
+            if round == 2 {
+                run.engine.upgrade_format().unwrap();
+            }
+            run.restart();
+        }
+        let before = run.segments();
+        run.settle();
+        let usage = run.engine.reader().usage().unwrap();
+        assert!(run.segments() <= before && usage.used * 100 / usage.capacity <= 82, "{usage:?}");
+        run.check_blocks(AGED_BLOCKS);
+        Ok(())
+    })
+}
+
+#[test]
+fn overwrites_alone_never_fill_a_disk() {
+    assert_eq!(age(env_number("SPACE_SEED").unwrap_or(0)), Ok(()));
+    assert!(Rule::CollectionKeepsPace.taken_out(|| age(0)).is_err());
 }

@@ -298,6 +298,12 @@ impl Disk for FileDisk {
         self.queue_read(self.file_to_read(segment), offset, len, done);
     }
 
+    fn read_ahead(&self, segment: SegmentId, offset: u64, len: usize) {
+        let advise = |file: Arc<File>| advise(&file, offset..offset + len as u64, libc::POSIX_FADV_WILLNEED);
+        // The read itself reports any error.
+        drop(self.file_to_read(segment).and_then(advise));
+    }
+
     fn sync(&self, segment: SegmentId) -> io::Result<()> {
         self.spares.count_sync();
         let _busy = self.spares.begin_write();
@@ -326,11 +332,11 @@ impl Disk for FileDisk {
     }
 
     fn usage(&self) -> io::Result<DiskUsage> {
+        let log = self.segments.load(Ordering::Relaxed) * SEGMENT_BYTES;
         if let Some(capacity) = self.limit {
-            let used = self.list()?.len() as u64 * SEGMENT_BYTES;
-            return Ok(DiskUsage { used, capacity });
+            return Ok(DiskUsage { used: log, log, capacity });
         }
-        Ok(self.space()?.usage(self.spares.bytes() + self.reserve.bytes()))
+        Ok(DiskUsage { log, ..self.space()?.usage(self.spares.bytes() + self.reserve.bytes()) })
     }
 }
 
@@ -348,7 +354,7 @@ impl Space {
     /// which count as free space.
     fn usage(&self, spares: u64) -> DiskUsage {
         let used = self.total.saturating_sub(self.free);
-        DiskUsage { used: used.saturating_sub(spares), capacity: used + self.available }
+        DiskUsage { used: used.saturating_sub(spares), log: 0, capacity: used + self.available }
     }
 }
 
@@ -533,10 +539,10 @@ mod tests {
     #[test]
     fn what_a_file_system_keeps_back_does_not_make_it_full() {
         let space = Space { total: 1_000, free: 700, available: 100 };
-        assert_eq!(space.usage(0), DiskUsage { used: 300, capacity: 400 });
-        assert_eq!(space.usage(50), DiskUsage { used: 250, capacity: 400 });
+        assert_eq!(space.usage(0), DiskUsage { used: 300, log: 0, capacity: 400 });
+        assert_eq!(space.usage(50), DiskUsage { used: 250, log: 0, capacity: 400 });
         let full = Space { total: 1_000, free: 50, available: 0 };
-        assert_eq!(full.usage(0), DiskUsage { used: 950, capacity: 950 });
+        assert_eq!(full.usage(0), DiskUsage { used: 950, log: 0, capacity: 950 });
     }
 
     #[test]

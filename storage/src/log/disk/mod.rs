@@ -69,6 +69,8 @@ pub trait Disk: Send + Sync + 'static {
         let result = self.read(segment, offset, &mut data);
         done(result.map(|()| data));
     }
+    /// Announces a `read`, so that the device can begin with it.
+    fn read_ahead(&self, _segment: SegmentId, _offset: u64, _len: usize) {}
     /// Makes all writes to a segment durable.
     fn sync(&self, segment: SegmentId) -> io::Result<()>;
     /// Fills `out` from the device, bypassing all host caches, so that an intact cached copy can't hide corruption on
@@ -108,11 +110,19 @@ pub fn is_out_of_space(error: &io::Error) -> bool {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct DiskUsage {
     pub used: u64,
+    /// The part of `used` that the log's segments take.
+    pub log: u64,
     /// Total capacity of the disk in bytes.
     pub capacity: u64,
 }
 
 impl DiskUsage {
+    /// Returns the space that the log takes beyond its `live` bytes.
+    #[must_use]
+    pub fn garbage(self, live: u64) -> u64 {
+        self.log.min(self.used).saturating_sub(live)
+    }
+
     /// Returns the disk's free space in bytes.
     #[must_use]
     pub fn free(self) -> u64 {

@@ -80,6 +80,11 @@ impl CopyQueue {
         self.waiting.is_empty() && self.in_flight.is_empty()
     }
 
+    /// Returns the lowest block that is waiting or in flight.
+    pub fn lowest(&self) -> Option<BlockIndex> {
+        self.waiting.iter().chain(self.in_flight.keys().next()).min().copied()
+    }
+
     /// Returns the number of blocks that are known to still need copying.
     pub fn left(&self) -> u64 {
         self.listed.saturating_sub(self.settled)

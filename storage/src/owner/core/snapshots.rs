@@ -50,8 +50,8 @@ impl Owner {
         (!is_known).then_some(VolumeError::UnknownSnapshot { snapshot })
     }
 
-    /// Restarts all running resyncs after a snapshot operation, so that their targets apply that operation in order
-    /// with the writes.
+    /// Interrupts all running resyncs before a snapshot operation, which an incomplete replica must not apply. They
+    /// resume with a plan that includes it.
     pub(super) fn restart_resyncs(&mut self) {
         let is_syncing = |store: &StoreId| matches!(self.peers[store].state, PeerState::Syncing(_));
         let syncing: Vec<StoreId> = self.peers.keys().copied().filter(is_syncing).collect();

@@ -42,7 +42,11 @@ impl Owner {
                 is_assumed && peer.lineage.cloned_at.is_some() && active.lineage.cloned_at.is_none();
             let cut = common_prefix(standing.tail, &history).filter(|_| !is_unconfirmed).unwrap_or_default();
             let plan = plan(cut, &peer.lineage, &active.lineage);
-            peer.transition(PeerState::Syncing(Box::new(Resync::new(self.config.volume, cut, plan, now))));
+            let mut resync = Resync::new(self.config.volume, cut, plan, now);
+            if standing.incomplete && !is_unconfirmed {
+                resync.locate(standing.tail.sequence);
+            }
+            peer.transition(PeerState::Syncing(Box::new(resync)));
         }
         for store in full {
             self.drop_connection(store);
@@ -91,7 +95,7 @@ impl Owner {
             }
             return Some((generation, begin));
         }
-        Some((generation, resync.next_request()?))
+        Some((generation, resync.next_bookmark(issued).or_else(|| resync.next_request())?))
     }
 
     /// Chooses the replica from which `target` is resynced, keeping the current source while it is usable. Fails if all
@@ -141,6 +145,12 @@ impl Owner {
         data: Bytes,
     ) {
         let volume = self.config.volume;
+        if let (Answer::Bookmark(Some(bookmark)), State::Active(active)) = (&answer, &self.state)
+            && let Some(peer) = self.peers.get_mut(&target).filter(|peer| peer.generation() == Some(of))
+            && let PeerState::Syncing(resync) = &mut peer.state
+        {
+            resync.resume(*bookmark, &active.view.epoch_history, &peer.lineage, &active.lineage);
+        }
         let Some((generation, resync)) = self.syncing(target).filter(|(here, _)| *here == of) else { return };
         if ask == SyncRequestKind::Complete && matches!(answer, Answer::Done) {
             tracing::info!(store = %target, %volume, blocks = resync.copied(), "replica resynced");

@@ -282,11 +282,11 @@ impl Owner {
             }
             let (cost, (request, data)) = (write.cost(), write.request(sequence));
             active.in_flight.push_back((sequence, write));
-            for &store in &live {
-                self.send_write(store, sequence, cost, request.clone(), data.clone());
-            }
             if is_op {
                 self.restart_resyncs();
+            }
+            for &store in &live {
+                self.send_write(store, sequence, cost, request.clone(), data.clone());
             }
         }
     }

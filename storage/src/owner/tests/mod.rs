@@ -160,6 +160,7 @@ impl Cluster {
             faults: None,
         };
         let server = ReplicaServer::open(options, self.pool.clone()).unwrap();
+        server.upgrade_format().await;
         server.serve(&dir.join("sock"), self.addresses[index]).await.unwrap();
         self.servers[index] = Some(server.clone());
         server

@@ -105,7 +105,7 @@ async fn a_request_of_version_6_goes_only_to_a_replica_that_offers_it() {
         frames.send(inspect, Bytes::new());
         frames.send(Request::Flush, Bytes::new());
         let first: Request = read.next().await.unwrap().header;
-        assert_eq!(first.needs_version_6().is_some(), offers);
+        assert_eq!(first.needs_version().is_some(), offers);
         assert_eq!(inbox.try_recv().is_ok(), !offers, "the link answers in the place of an older replica");
     }
 }

@@ -4,8 +4,8 @@
 //!  victim │ dead │ LIVE │ dead │ LIVE │   …   │ current segment ◀── LIVE LIVE, with their versions
 //!           ▲ cursor: some records at each commit          then: a checkpoint, and the victim is removed
 //! ```
-//! The victim is chosen by cost and benefit: a segment with little live data that has not changed for a long time. Map
-//! pages are not copied; they are marked dirty, and the next checkpoint rewrites them.
+//! [`victims`] chooses the segment, and [`segments`] removes it. Map pages are not copied; they are marked dirty, and the
+//! next checkpoint rewrites them. Writes wait for each step, so they are admitted at the rate at which space is freed.
 //!
 //! A victim is read sequentially in large requests, however little of it is live, and the copies of many records form
 //! one batch, because single-block I/O is slow.
@@ -20,7 +20,7 @@
 use super::catalog::Catalog;
 use super::engine::{Engine, OP_BLOCKS_MAX};
 use super::read::reader::verify_all;
-use super::upkeep_state::{Cursor, GcState, UpkeepBudget};
+use super::upkeep_state::{Cursor, GcState};
 use crate::log::disk::{aligned, freeze_buffer};
 use crate::log::format::{BATCH_BLOCKS_MAX, BATCH_RECORDS_MAX};
 use crate::log::{Batch, Location, LogError, Record, RecordKind, SegmentId, Survives, Window, WriteClass};
@@ -29,34 +29,24 @@ use crate::safety::Rule;
 use crate::types::Tail;
 use bytes::BytesMut;
 use std::io;
-use std::ops::RangeInclusive;
 use types::BlockIndex;
 use types::limits::BLOCK_BYTES;
+use victims::Victim;
 
+mod segments;
 #[cfg(test)]
 mod tests;
+mod victims;
 
 /// Garbage collection pace: space to free, as a percentage of the data written in the same period. Above 100, so that
 /// collection outpaces the writes.
 const PACE_PERCENT: u64 = 125;
 
+/// Increase of the pace for each percent of the target headroom that is missing. It pays for headers and map pages.
+const PACE_PER_SHORTFALL: u64 = 4;
+
 /// Number of blocks of the segment being garbage-collected that are scanned in a commit that has no writes.
 const SCAN_BLOCKS_MIN: usize = 64;
-
-/// Garbage collection starts when the live share of the log falls below the disk's usage percentage, clamped to this
-/// range. A higher threshold would make it write more than twice as much as the guests. A lower one leaves more
-/// garbage, which matters less on an emptier disk.
-const LIVE_PERCENT: RangeInclusive<u64> = 50..=70;
-
-/// Lower end of [`LIVE_PERCENT`] during a burst of writes. Collection would take the disk from the guests, to copy blocks
-/// that the burst may be about to overwrite.
-const DEFERRED_LIVE_PERCENT: u64 = 33;
-
-/// Maximum percentage of live data in a segment chosen for garbage collection; above it, almost nothing is freed.
-const VICTIM_PERCENT_MAX: u64 = 95;
-
-/// A log with at most this many segments in use is not collected unless the disk is short of space.
-const SEGMENTS_MIN: u64 = 6;
 
 /// Maximum number of blocks in a batch of relocations, since guests wait while it is written.
 const COPY_BLOCKS_MAX: usize = 256;
@@ -95,18 +85,12 @@ impl RelocationBatch {
     }
 }
 
-/// The next segment to be garbage-collected.
-struct Victim {
-    segment: SegmentId,
-    pace: u64,
-}
-
 impl GcState {
     fn begin(&mut self, victim: Option<Victim>) {
-        let Some(Victim { segment, pace }) = victim else { return };
+        let Some(Victim { segment, gain }) = victim else { return };
         self.cursor = Some(Cursor { segment, offset: 0, record: 0 });
         self.window = Some(Window::new(segment));
-        self.pace = pace;
+        self.gain = gain;
         self.victims_left = self.victims_left.saturating_sub(1);
     }
 }
@@ -144,15 +128,20 @@ impl<T> Engine<T> {
             return Ok(());
         }
         self.gc.no_space_at = None;
+        let shortfall = self.shortfall_percent();
         if self.gc.cursor.is_none() {
-            if !should_scan && !self.gc.found_victim {
+            let is_pressed = shortfall.is_some();
+            if !should_scan && !self.gc.found_victim && !is_pressed {
                 return Ok(());
             }
-            let victim = self.victim().filter(|_| self.is_worth_collecting());
+            let victim = self.victim(is_pressed).filter(|_| !is_pressed || self.is_worth_collecting());
             self.gc.found_victim = victim.is_some();
+            self.gc.is_pressed = is_pressed || (self.gc.is_pressed && victim.is_none());
             self.gc.begin(victim);
         }
-        let should_scan = written as u64 * self.gc.pace / 100;
+        let (pace, segment) =
+            (PACE_PERCENT + PACE_PER_SHORTFALL * shortfall.unwrap_or(0), self.segment_blocks());
+        let should_scan = written as u64 * pace * segment / (100 * self.gc.gain.max(1));
         let should_scan = usize::try_from(should_scan).expect("a batch is small") + SCAN_BLOCKS_MIN;
         match self.try_collect(should_scan) {
             // Running out of space during garbage collection loses no data: the blocks stay in their old segment, and
@@ -170,13 +159,12 @@ impl<T> Engine<T> {
         }
     }
 
-    /// Returns whether garbage-collecting one more segment is likely to free space. Always true unless the disk is
-    /// short of space, because only then is each collected segment freed at once, so that the gain can be measured.
+    /// Returns whether garbage-collecting one more segment is likely to free space.
     fn is_worth_collecting(&mut self) -> bool {
         let data_blocks =
             self.reader.look(|catalog| catalog.maps.held_total() + catalog.recent_segments.total());
         let log_blocks = self.log_blocks();
-        !self.is_short_of_space() || self.gc.is_worthwhile(data_blocks, log_blocks)
+        self.gc.is_worthwhile(data_blocks, log_blocks)
     }
 
     fn try_collect(&mut self, mut should_scan: usize) -> Result<(), LogError> {
@@ -197,6 +185,7 @@ impl<T> Engine<T> {
                 self.gc.cursor = None;
                 self.gc.cleaned.insert(from.segment);
                 if !Rule::SegmentAwaitsCheckpoint.holds() {
+                    self.account_segments();
                     let behind = SegmentId(from.segment.0 + 1);
                     self.remove_dead(self.reader.look(|catalog| self.dead_before(catalog, behind)));
                 }
@@ -208,55 +197,6 @@ impl<T> Engine<T> {
         self.gc.cursor = Some(cursor);
         self.gc.window = Some(window);
         Ok(())
-    }
-
-    /// Returns the segments in use, excluding those that only await a checkpoint to be removed.
-    fn in_use(&self, catalog: &Catalog) -> Vec<SegmentId> {
-        let is_needed = |segment: SegmentId| {
-            !self.gc.cleaned.contains(&segment)
-                && (catalog.needs(segment) || self.log.segment() == Some(segment))
-        };
-        self.segments.iter().copied().filter(|segment| is_needed(*segment)).collect()
-    }
-
-    /// Returns the number of log segments that are still needed or being written.
-    #[must_use]
-    pub fn segments_in_use(&self) -> usize {
-        self.reader.look(|catalog| self.in_use(catalog).len())
-    }
-
-    /// Picks the log segment that is cheapest to garbage-collect. Returns `None` unless the log holds too much garbage
-    /// or the disk is short of space.
-    fn victim(&self) -> Option<Victim> {
-        let current = self.log.segment()?;
-        let blocks = self.reader.disk().segment_bytes() / BLOCK_BYTES as u64;
-        let lowest = if self.gc.is_deferred { DEFERRED_LIVE_PERCENT } else { *LIVE_PERCENT.start() };
-        let live_percent = self.space.percent().clamp(lowest, *LIVE_PERCENT.end());
-        let (is_short, budget) = (self.is_short_of_space(), self.gc_budget());
-        self.reader.look(|catalog| {
-            let in_use = self.in_use(catalog);
-            let live = catalog.maps.live_total() + catalog.recent_segments.total();
-            let is_wasteful = in_use.len() as u64 * blocks * live_percent > live * 100;
-            if !(is_short || (is_wasteful && in_use.len() as u64 > SEGMENTS_MIN)) {
-                return None;
-            }
-            let pages = catalog.maps.pages_total();
-            let value = |segment: &SegmentId| {
-                let live = catalog.live_of(*segment).min(blocks);
-                // In the worst case each relocated block dirties a separate map page.
-                let cost = live + catalog.maps.live().get(segment).map_or(0, |mapped| pages.min(*mapped));
-                let is_hopeless = live * 100 > blocks * VICTIM_PERCENT_MAX || cost > budget;
-                if *segment == current || is_hopeless || self.gc.stuck.get(segment) == Some(&live) {
-                    return None;
-                }
-                // Score the segment by benefit over cost: (blocks freed × segment age) / (blocks read + live blocks
-                // rewritten).
-                let age = current.0 - segment.0;
-                Some(((blocks - live) * age * 1_000 / (blocks + live), *segment, live))
-            };
-            let best = in_use.iter().filter_map(value).max();
-            best.map(|(_, segment, live)| Victim { segment, pace: PACE_PERCENT * blocks / (blocks - live) })
-        })
     }
 
     /// Relocates the live blocks of a batch, starting at the record `from`. Returns the cursor at which to continue.
@@ -365,60 +305,9 @@ impl<T> Engine<T> {
         self.index(copies.records, written.data);
         Ok(())
     }
-
-    /// Returns the log segments older than segment `behind` that hold no live data.
-    pub(super) fn dead_before(&self, catalog: &Catalog, behind: SegmentId) -> Vec<SegmentId> {
-        self.segments.range(..behind).copied().filter(|segment| !catalog.needs(*segment)).collect()
-    }
-
-    /// Queues log segments without live data for removal. They must precede a durable checkpoint, so that a replay
-    /// after a crash doesn't need them.
-    pub(super) fn remove_dead(&mut self, dead: Vec<SegmentId>) {
-        for segment in dead {
-            self.segments.remove(&segment);
-            self.dead_segments.push_back(segment);
-        }
-        // A segment that garbage collection fully processed but that still has live blocks is corrupt; mark it as
-        // stuck.
-        let cleaned = std::mem::take(&mut self.gc.cleaned);
-        for segment in cleaned.into_iter().filter(|segment| self.segments.contains(segment)) {
-            let live = self.reader.look(|catalog| catalog.live_of(segment));
-            self.gc.stuck.insert(segment, live);
-        }
-        self.gc.stuck.retain(|segment, _| self.segments.contains(segment));
-        if self.gc.cursor.is_some_and(|cursor| !self.segments.contains(&cursor.segment)) {
-            self.gc.cursor = None;
-        }
-        self.gc.no_space_at = None;
-    }
-
-    /// Removes dead log segments that are queued for deletion. Removal is slow, so it takes one per commit, or all of
-    /// them if the store is idle or short of space.
-    pub(super) fn remove_some(&mut self, share: UpkeepBudget) {
-        if self.dead_segments.is_empty() {
-            return;
-        }
-        let all = share.is_idle || self.is_short_of_space();
-        let count = if all { self.dead_segments.len() } else { 1 };
-        for segment in self.dead_segments.drain(..count) {
-            // A segment can be removed while reads are in flight: a read with a stale address gets an error or a
-            // checksum mismatch, and looks the block up again.
-            if let Err(error) = self.reader.disk().remove(segment) {
-                tracing::warn!(%error, segment = segment.0, "a dead segment can't be removed");
-                // Keep tracking the segment, so that the next checkpoint retries the removal.
-                self.segments.insert(segment);
-            }
-        }
-        self.space.poll_now(self.reader.disk());
-    }
 }
 
 impl Catalog {
-    /// Returns the number of live blocks and pages in a segment.
-    fn live_of(&self, segment: SegmentId) -> u64 {
-        self.maps.live().get(&segment).copied().unwrap_or(0) + self.recent_segments.count(segment)
-    }
-
     /// Returns whether garbage collection must relocate a record unchanged, because it is one of its volume's recent
     /// operations.
     fn keeps_whole(&self, record: &Record, segment: SegmentId) -> bool {

@@ -1,7 +1,7 @@
 //! Tests that garbage collection frees space without changing any data, for any sequence of writes and restarts.
 
 use super::super::op::OpKind;
-use super::super::testing::{EPOCH, SEGMENT_BLOCKS, Store};
+use super::super::testing::{EPOCH, RamDisk, SEGMENT_BLOCKS, Store};
 use super::Victim;
 use crate::limits::WINDOW_BYTES;
 use crate::log::{Disk, SegmentId};
@@ -57,7 +57,7 @@ fn a_segment_that_was_cleaned_stays_until_a_checkpoint_is_behind_it() {
             store.write(volume, 0, 8, Some(2));
         }
         let segment = SegmentId(checkpointed.0 + 1);
-        store.engine.gc.begin(Some(Victim { segment, pace: 100 }));
+        store.engine.gc.begin(Some(Victim { segment, gain: 100 }));
         store.settle();
         assert!(!store.engine.is_collecting(), "it has come to its end");
         assert_eq!(store.engine.checkpointed_at, Some(checkpointed));
@@ -155,6 +155,25 @@ fn a_restart_after_a_burst_collects_its_garbage_in_bounded_work() {
         store.engine.commit(&mut |(), _| {}).unwrap();
     }
     assert!(log_percent(&store) < 210, "{}", log_percent(&store));
+}
+
+#[test]
+fn an_idle_store_gives_up_its_garbage_when_other_files_need_the_space() {
+    // In smaller segments, each victim's checkpoint would take the space that it frees.
+    let mut store = Store::on(RamDisk::with_segments(1024));
+    (0..3000).for_each(|index| store.write(VolumeId(1), 16 * index, 20, Some(1)));
+    store.settle();
+    let before = store.segments();
+    store.disk.segments_max.store(before as u64 + 3, Ordering::Relaxed);
+    assert!(store.engine.reader().usage().unwrap().needs_watching());
+    store.engine.check_space();
+    store.engine.commit(&mut |(), _| {}).unwrap();
+    let mut steps = 0..10_000;
+    while store.engine.is_busy() {
+        steps.next().expect("the store becomes idle");
+        store.engine.commit(&mut |(), _| {}).unwrap();
+    }
+    assert!(store.segments() + 3 <= before && !store.engine.is_full(), "{} of {before}", store.segments());
 }
 
 proptest! {

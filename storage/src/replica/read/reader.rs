@@ -17,7 +17,6 @@ use crate::replica::state::{Replica, WriteRefused};
 use crate::replica::views::{Changes, EVER, ResolvedBlock};
 use crate::types::{Lineage, View};
 use bytes::{Bytes, BytesMut};
-use std::collections::BTreeMap;
 use std::io;
 use std::ops::Range;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -28,15 +27,6 @@ use types::{BlockIndex, Epoch, Sequence, SnapshotId, VolumeId};
 /// Maximum number of times to yield the CPU to threads that are waiting for the catalog lock. This many yields take
 /// about as long as waking a thread.
 const YIELDS_MAX: usize = 200;
-
-/// Space usage of the store's disk.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Usage {
-    /// Used space on the store's disk, in bytes.
-    pub used: u64,
-    /// Total capacity of the store's disk, in bytes.
-    pub capacity: u64,
-}
 
 /// Counts of corrupt and repaired blocks since the store was opened.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -203,23 +193,6 @@ impl Reader {
     #[must_use]
     pub fn lineage(&self, volume: VolumeId) -> Lineage {
         self.look(|catalog| catalog.lineage(volume))
-    }
-
-    /// Returns the bytes of data stored for each volume and its snapshots. Blocks that a clone shares with its origin
-    /// are charged to the origin while the origin still refers to them.
-    #[must_use]
-    pub fn used_bytes(&self) -> BTreeMap<VolumeId, u64> {
-        let used = self.look(Catalog::used_blocks);
-        used.into_iter().map(|(id, blocks)| (id, blocks * BLOCK_BYTES as u64)).collect()
-    }
-
-    /// Returns the space usage of the store's disk.
-    ///
-    /// # Errors
-    /// Fails if the file system can't be queried.
-    pub fn usage(&self) -> io::Result<Usage> {
-        let usage = self.disk.usage()?;
-        Ok(Usage { used: usage.used, capacity: usage.capacity })
     }
 
     /// Sets the size of the map page cache, overriding [`MAP_PAGES_MAX`](super::MAP_PAGES_MAX).

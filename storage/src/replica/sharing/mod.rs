@@ -24,7 +24,7 @@ use super::layers::Layer;
 use super::merged::Precision;
 use super::op::{CopiedRun, OpError, OpKind};
 use super::state::{Replica, WriteRefused};
-use super::views::Changes;
+use super::views::{Changes, ResolvedBlock};
 use crate::limits::BLOCKS_MAX;
 use crate::log::{LogError, Record, RecordKind, Survives, block_checksum};
 use crate::map::{Content, TreeId};
@@ -236,8 +236,8 @@ impl<T> Engine<T> {
         }
         let is_allowed = match kind {
             OpKind::Truncate { .. } | OpKind::Rebase { .. } => kind.starts_empty(),
-            OpKind::Forget { .. } => true,
-            OpKind::Op { .. } | OpKind::Repair { .. } => false,
+            OpKind::Forget { .. } | OpKind::Bookmark { .. } => true,
+            OpKind::Op { .. } | OpKind::Repair { .. } | OpKind::Resume { .. } => false,
             OpKind::Write { .. }
             | OpKind::Flush
             | OpKind::Copy { .. }
@@ -308,13 +308,17 @@ impl<T> Engine<T> {
         differing
     }
 
-    /// If the replica inherits a block's data from another volume, returns that volume and the block's checksum.
-    fn inherited(&self, volume: VolumeId, block: BlockIndex) -> Result<Option<(VolumeId, u64)>, OpError> {
+    fn resolved(&self, volume: VolumeId, block: BlockIndex) -> Result<Option<ResolvedBlock>, OpError> {
         let seen = self.reader.look_up(|catalog, pages| {
             let top = catalog.top_of(volume, View::Live);
             top.map(|top| catalog.resolve(pages, volume, top, block, Precision::Exact)).transpose()
         });
-        Ok(seen.map_err(failed)?.and_then(|seen| match seen.content {
+        seen.map_err(failed)
+    }
+
+    /// If the replica inherits a block's data from another volume, returns that volume and the block's checksum.
+    fn inherited(&self, volume: VolumeId, block: BlockIndex) -> Result<Option<(VolumeId, u64)>, OpError> {
+        Ok(self.resolved(volume, block)?.and_then(|seen| match seen.content {
             Content::Data { checksum, .. } if seen.volume != volume => Some((seen.volume, checksum)),
             Content::Data { .. } | Content::Zero | Content::Void => None,
         }))
@@ -378,14 +382,18 @@ impl<T> Engine<T> {
         let mut from = self.reader.look(|catalog| catalog.has_inherited_voids(volume)).then_some(0);
         while let Some(first) = from {
             let range = BlockIndex(first)..BlockIndex(BLOCKS_MAX);
-            let voids = match self.reader.voided(volume, range, MASK_BLOCKS) {
+            let mut voids = match self.reader.voided(volume, range, MASK_BLOCKS) {
                 Ok(voids) => voids,
                 Err(error) => return Ok(Err(failed(error))),
             };
+            from = voids.get(MASK_BLOCKS - 1).map(|last| last.0 + 1);
+            // While two layers are being merged, the upper one may have the copy of a block that is void in the lower.
+            voids.retain(
+                |block| !matches!(self.resolved(volume, *block), Ok(Some(it)) if it.content != Content::Void),
+            );
             if let Err(error) = self.write_records(masks(volume, &voids), Survives::Process)? {
                 return Ok(Err(error));
             }
-            from = voids.get(MASK_BLOCKS - 1).map(|last| last.0 + 1);
         }
         Ok(Ok(()))
     }

@@ -156,7 +156,7 @@ fn a_list_does_not_just_end_when_its_replica_is_lost_meanwhile() {
     // level down to the first leaf, or a later leaf.
     for reads in 0..4 + LEAVES as usize {
         let mut store = Store::new();
-        (0..LEAVES).for_each(|leaf| store.write(VOLUME, leaf * LEAF_BLOCKS, 1, Some(7)));
+        (0..LEAVES).for_each(|leaf| store.write(VOLUME, leaf * LEAF_BLOCKS, 16, Some(7)));
         store.engine.checkpoint().unwrap();
         let reader = store.engine.reader().clone();
         reader.change(|catalog| catalog.maps.forget_clean_pages());

@@ -22,7 +22,9 @@ mod deferred_reads;
 mod disk;
 mod full;
 mod incomplete;
+mod journals;
 mod layer_ids;
+mod resumes;
 mod thin;
 
 const VOLUME: VolumeId = VolumeId(1);
@@ -456,7 +458,7 @@ proptest! {
 #[test]
 fn a_checkpoint_of_many_pages_holds_nobody_up() {
     // Write one block per leaf until a checkpoint is due, which dirties far more pages than fit in one batch.
-    let mut store = Store::on(RamDisk::with_segments(1024));
+    let mut store = Store::at_level_6(RamDisk::with_segments(1024));
     let most = 4 * (CHECKPOINT_PAGES_MAX * BLOCK_BYTES) as u64;
     let (mut writes, mut ahead) = (0, 0);
     while store.engine.checkpointed_at.is_none() {

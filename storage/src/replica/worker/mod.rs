@@ -16,7 +16,6 @@
 
 use super::engine::Engine;
 use super::op::{Op, OpCompletion, OpError, OpKind, Watermark};
-use super::space::Pressure;
 use super::upkeep_state::UpkeepBudget;
 use crate::log::LogError;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -197,10 +196,7 @@ impl Worker {
         };
         // Leave the write to the store's thread if it must first load a map page, which is too slow for the calling
         // thread.
-        if desk.after_slow > 0
-            || desk.engine.pressure() >= Pressure::Throttled
-            || !ops.iter().all(is_prepared)
-        {
+        if desk.after_slow > 0 || desk.engine.is_short_of_space() || !ops.iter().all(is_prepared) {
             return InlineWrite::Declined(ops);
         }
         let (start, mut teller) = (Instant::now(), Completer::default());

@@ -9,6 +9,7 @@ use crate::simulation::disk::SimDisk;
 use crate::simulation::pool::{Pool, secret};
 use crate::simulation::responses::ResponseKind;
 use crate::types::{IsrMember, Tail, VolumeOp};
+use crate::wire::Request;
 use sim_core::random::Random;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::path::PathBuf;
@@ -58,6 +59,8 @@ pub(super) struct Lab {
     /// Whether replica servers behave like release 0.1, which treats a volume without any data as empty rather than
     /// lost.
     pub is_first_release: bool,
+    /// If set, the fetches of resyncs wait here.
+    pub held: Option<Vec<(Generation, Request)>>,
 }
 
 impl Lab {
@@ -76,6 +79,7 @@ impl Lab {
             origins: BTreeMap::new(),
             has_damage: false,
             is_first_release: false,
+            held: None,
         };
         (1..=HOSTS).for_each(|store| lab.start(StoreId(store)));
         lab
@@ -95,9 +99,13 @@ impl Lab {
             return;
         }
         let disk = self.stores[&id].disk.clone();
-        let engine =
+        let mut engine =
             Engine::open(Arc::new(disk.clone()), Promises::new(disk.clone()), Checkpoints::new(disk))
                 .unwrap();
+        // The first store keeps the older format until it restarts.
+        if id != StoreId(1) || !self.volumes.is_empty() {
+            engine.upgrade_format().unwrap();
+        }
         let gone: Vec<VolumeId> =
             engine.reader().volumes().into_iter().filter(|id| self.deleted.contains(id)).collect();
         self.stores.get_mut(&id).unwrap().engine = Some(engine);
@@ -184,7 +192,10 @@ impl Lab {
                 self.conns.remove(&generation);
                 self.dropped.push((id, store));
             }
-            Output::Send { generation, request, data, .. } => self.serve(generation, request, data),
+            Output::Send { generation, request, data, .. } => match (&mut self.held, &request) {
+                (Some(held), Request::Fetch { .. }) => held.push((generation, request)),
+                _ => self.serve(generation, request, data),
+            },
             Output::Reply { id: command, reply } => {
                 volume.replies.insert(command, reply);
             }

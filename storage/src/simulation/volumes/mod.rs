@@ -15,6 +15,7 @@ mod disasters;
 mod lab;
 mod relatives;
 mod replica_servers;
+mod resumes;
 mod steps;
 
 use super::histories::{catch_panics, env_number, shorten};

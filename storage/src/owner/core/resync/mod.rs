@@ -4,7 +4,7 @@
 //!  Truncating, Forgetting ──▶ for each snapshot that is missing: Rebasing ──▶ Copying ──▶ Freezing
 //!                         └─▶ Rebasing ──▶ Ready ──begin: live writes from here on──▶ Beginning ──▶ Copying ──▶ Completing ──▶ done
 //! ```
-//! Taking a snapshot aborts the resync; the next attempt copies that snapshot in order. The target is marked incomplete
+//! A snapshot operation interrupts the resync; the next attempt [`resume`]s it with a new plan. The target is incomplete
 //! from the truncation to the completion, both of which are durable. The resync copies the blocks that the truncation
 //! voided on the target, and the blocks written on the source after the cut. Both lists are read page by page, so
 //! memory use is independent of the volume size.
@@ -13,6 +13,7 @@
 //! read.
 
 mod rescue;
+mod resume;
 #[cfg(test)]
 mod tests;
 
@@ -25,7 +26,7 @@ use crate::owner::config::ResyncStatus;
 use crate::owner::faults::ResyncObstacle;
 use crate::owner::lineage::{Plan, ResyncPass};
 use crate::safety::Rule;
-use crate::types::{Tail, View};
+use crate::types::{Bookmark, Tail, View};
 use crate::wire::{Answer, Request, RequestId, WireVersion};
 use bytes::Bytes;
 use rescue::Rescues;
@@ -36,6 +37,8 @@ use types::{BlockIndex, Sequence, SnapshotId, StoreId, VolumeId};
 /// The kind of request that a resync sends to the replica being rebuilt or to its source replica.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SyncRequestKind {
+    GetBookmark,
+    SetBookmark,
     Truncate,
     Forget,
     Rebase,
@@ -101,6 +104,7 @@ struct ListCursor {
 
 #[derive(Debug)]
 enum Stage {
+    Locating { asked: bool, held: Sequence },
     Truncating { asked: bool },
     Forgetting { asked: bool },
     Rebasing { asked: bool },
@@ -137,14 +141,13 @@ pub struct Resync {
     rescues: Rescues,
     begun: Duration,
     copied: u64,
+    /// What an earlier attempt has copied of the current pass.
+    resumed: Option<Bookmark>,
+    /// The value of `copied` at the last bookmark.
+    bookmarked: u64,
 }
 
 impl Resync {
-    /// Returns whether only the completion is left to be requested.
-    pub fn is_copied(&self) -> bool {
-        matches!(self.stage, Stage::Completing { asked: false })
-    }
-
     /// Creates the resync of a replica that holds all writes up to `cut`, and nothing valid after it.
     pub fn new(volume: VolumeId, cut: Tail, plan: Plan, now: Duration) -> Self {
         let Plan { forget, passes: mut legs } = plan;
@@ -166,6 +169,8 @@ impl Resync {
             rescues: Rescues::default(),
             begun: now,
             copied: 0,
+            resumed: None,
+            bookmarked: 0,
         };
         resync.forget_next();
         resync
@@ -204,8 +209,15 @@ impl Resync {
     fn step(&mut self) -> Option<(SyncRequestKind, Request)> {
         let id = RequestId(0);
         let (asked, step) = match &mut self.stage {
+            Stage::Locating { asked, .. } => {
+                (asked, (SyncRequestKind::GetBookmark, Request::GetBookmark { id }))
+            }
             Stage::Truncating { asked } => {
-                (asked, (SyncRequestKind::Truncate, Request::Truncate { id, cut: self.cut }))
+                let resume = self.resumed.map(|kept| Request::Resume { id, upto: kept.upto });
+                (
+                    asked,
+                    (SyncRequestKind::Truncate, resume.unwrap_or(Request::Truncate { id, cut: self.cut })),
+                )
             }
             Stage::Forgetting { asked } => {
                 let snapshot = *self.forget.front()?;
@@ -233,6 +245,11 @@ impl Resync {
     /// Returns whether the replica being resynced already receives new writes directly.
     pub fn is_live(&self) -> bool {
         self.last.is_some()
+    }
+
+    /// Returns whether only the completion is left to be requested.
+    pub fn is_copied(&self) -> bool {
+        matches!(self.stage, Stage::Completing { asked: false })
     }
 
     /// Returns the number of blocks that this resync has copied so far.
@@ -349,6 +366,9 @@ impl Resync {
     fn list_changed(&self, whom: Recipient, ask: SyncRequestKind, from: BlockIndex) -> SyncRequest {
         let upto = self.upto().unwrap_or(Sequence::MAX);
         let ResyncPass { view, since, after, .. } = self.pass;
+        let after = self
+            .kept_at(from)
+            .map_or(after, |kept| if Rule::ResumeCopiesChanges.holds() { kept.upto.sequence } else { upto });
         let request = Request::Changed { id: RequestId(0), view, since, after, upto, from };
         SyncRequest { recipient: whom, ask, request, data: Bytes::new() }
     }
@@ -377,13 +397,6 @@ impl Resync {
             // Ignore a response from a former resync source: its requests have been requeued.
             return Ok(None);
         }
-        let from_block = match ask {
-            SyncRequestKind::Voided => self.voided.from,
-            SyncRequestKind::Changed => self.changed.from,
-            SyncRequestKind::Count => self.count.from,
-            _ => BlockIndex(0),
-        };
-        let is_list = |blocks: &[BlockIndex]| is_list_of_blocks(from_block, blocks);
         match (ask, answer) {
             (SyncRequestKind::Truncate, Answer::Done) => self.begin_pass(),
             (SyncRequestKind::Forget, Answer::Done) => {
@@ -396,25 +409,15 @@ impl Resync {
             }
             (SyncRequestKind::Freeze, Answer::Done) => {
                 self.pass = self.passes.pop_front().expect("the volume itself is the last one");
+                self.resumed = None;
                 self.begin_pass();
             }
             (SyncRequestKind::Begin, Answer::Done) => self.stage = Stage::Copying,
-            (SyncRequestKind::Voided, Answer::Blocks { blocks, full }) if is_list(&blocks) => {
-                self.copies.list(blocks.len());
-                self.copies.push(self.voided.take(blocks, full));
-            }
-            (SyncRequestKind::Count, Answer::Blocks { blocks, full }) if is_list(&blocks) => {
-                self.copies.list(blocks.len());
-                self.count.take(blocks, full);
-            }
-            (SyncRequestKind::Changed, Answer::Blocks { blocks, full }) if is_list(&blocks) => {
-                if self.changed.from == BlockIndex(0) {
-                    // Add the first batch of changed blocks to the resync's total here; `Count` requests tally the
-                    // later batches.
-                    self.copies.list(blocks.len());
-                    self.count.take(blocks.clone(), full);
-                }
-                self.copies.push(self.changed.take(blocks, full));
+            // An older replica refuses both, and its resyncs start over.
+            (SyncRequestKind::GetBookmark, _) => self.forget_next(),
+            (SyncRequestKind::SetBookmark, _) => {}
+            (_, Answer::Blocks { blocks, full }) if self.expects_list(ask, &blocks) => {
+                self.listed(ask, blocks, full)
             }
             (SyncRequestKind::Fetch(asked), Answer::Runs(runs)) => {
                 match self.copies.fetched(self.volume, asked, &runs, &data, self.wanted()) {
@@ -436,6 +439,32 @@ impl Resync {
         }
         self.end_copying();
         Ok(None)
+    }
+
+    fn expects_list(&self, ask: SyncRequestKind, blocks: &[BlockIndex]) -> bool {
+        let cursor = match ask {
+            SyncRequestKind::Voided => &self.voided,
+            SyncRequestKind::Changed => &self.changed,
+            SyncRequestKind::Count => &self.count,
+            _ => return false,
+        };
+        is_list_of_blocks(cursor.from, blocks)
+    }
+
+    fn listed(&mut self, ask: SyncRequestKind, blocks: Vec<BlockIndex>, full: bool) {
+        if ask == SyncRequestKind::Voided {
+            self.copies.list(blocks.len());
+            return self.copies.push(self.voided.take(blocks, full, None));
+        }
+        // The first batch of changed blocks is counted here; `Count` requests tally the later batches.
+        if ask == SyncRequestKind::Count || self.changed.from == BlockIndex(0) {
+            let kept = self.kept_at(self.count.from);
+            self.copies.list(self.count.take(blocks.clone(), full, kept).len());
+        }
+        if ask == SyncRequestKind::Changed {
+            let kept = self.kept_at(self.changed.from);
+            self.copies.push(self.changed.take(blocks, full, kept));
+        }
     }
 
     /// Returns a filter for the block versions that this resync pass copies. Blocks never written on the source are
@@ -473,12 +502,12 @@ fn copy(asked: BlockRun, stored: FetchedBlocks) -> SyncRequest {
 }
 
 impl ListCursor {
-    fn take(&mut self, blocks: Vec<BlockIndex>, full: bool) -> Vec<BlockIndex> {
-        self.asked = false;
-        match blocks.last() {
-            Some(last) if full => self.from = BlockIndex(last.0 + 1),
-            _ => self.done = true,
-        }
+    /// Advances past a batch of the list. A list of the changes to what was `kept` ends at its cursor.
+    fn take(&mut self, mut blocks: Vec<BlockIndex>, full: bool, kept: Option<Bookmark>) -> Vec<BlockIndex> {
+        let next = blocks.last().filter(|_| full).map(|last| BlockIndex(last.0 + 1));
+        let next = next.into_iter().chain(kept.map(|kept| kept.cursor)).min();
+        blocks.retain(|block| next.is_none_or(|next| *block < next));
+        *self = Self { from: next.unwrap_or(self.from), asked: false, done: next.is_none() };
         blocks
     }
 }
