@@ -54,7 +54,8 @@ pub enum ValueError {
     #[error(
         "`{text}` is not a setting; use name=NAME, replicas-default=N, cpu-overcommit=N, cpu-profile=NAME, \
          scrub-interval=DURATION (or never), scrub-rate=BYTES, unclaimed-keep=DURATION (or never), \
-         balance-interval=DURATION (or never), balance-threshold=PERCENT or nbd-listen=DIR,PORTS (or any)"
+         balance-interval=DURATION (or never), balance-threshold=PERCENT, disk-balance=on (or off) \
+         or nbd-listen=DIR,PORTS (or any)"
     )]
     Setting {
         /// The command-line argument that was not recognized as a pool setting.
@@ -330,6 +331,8 @@ pub enum Setting {
     /// `nbd-listen=DIR,FIRST-LAST`: the socket directory and port range allowed for NBD servers. Validated by the pool,
     /// not here.
     NbdListen(String),
+    /// `disk-balance=on` or `disk-balance=off`.
+    DiskBalance(bool),
     /// Interval of automatic balancing: `balance-interval=DURATION` or `balance-interval=never`.
     BalanceInterval(Duration),
     /// `balance-threshold=PERCENT`.
@@ -351,6 +354,7 @@ impl Setting {
             Self::BalanceInterval(_) => "balance-interval",
             Self::BalanceThreshold(_) => "balance-threshold",
             Self::NbdListen(_) => "nbd-listen",
+            Self::DiskBalance(_) => "disk-balance",
         }
     }
 }
@@ -386,6 +390,8 @@ pub fn setting(text: &str) -> Result<Setting, ValueError> {
             .parse()
             .map(Setting::BalanceThreshold)
             .map_err(|_| wrong("write a percentage, such as 20")),
+        "disk-balance" if matches!(value, "on" | "off") => Ok(Setting::DiskBalance(value == "on")),
+        "disk-balance" => Err(wrong("choose on or off")),
         "nbd-listen" => Ok(Setting::NbdListen(value.to_owned())),
         "scrub-rate" => some_rate(value)
             .map(Setting::ScrubRate)

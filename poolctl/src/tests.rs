@@ -47,6 +47,9 @@ fn pool() {
         replica_shortage: "short".into(),
         balance_interval_ms: 7,
         balance_threshold_percent: 20,
+        disk_balance: true,
+        usable_bytes: 9,
+        usable_free_bytes: 8,
     };
     let upgrade = UpgradeView::new(&pool, Vec::new());
     assert_eq!(
@@ -60,7 +63,8 @@ fn pool() {
             "replicas_default": 3, "cpu_overcommit": 4, "ca_rotating": true, "ca_pending": ["h2"],
             "cpu_profile": "host-common", "scrub_interval_ms": 1000, "scrub_bytes_per_s": 64,
             "unclaimed_keep_ms": 5, "warnings": ["renew"], "ca_ends_ms": 6, "nbd_listen": "any",
-            "replica_shortage": "short", "balance_interval_ms": 7, "balance_threshold_percent": 20})
+            "replica_shortage": "short", "balance_interval_ms": 7, "balance_threshold_percent": 20,
+            "disk_balance": true, "usable_bytes": 9, "usable_free_bytes": 8})
     );
 }
 

@@ -247,6 +247,7 @@ pub async fn run(mut context: NodeContext, metrics_port: Option<TcpListener>) ->
     tasks.spawn(evacuation::restore_after_boot(context.clone()));
     tasks.spawn(address_changes::forget(context.clone()));
     tasks.spawn(notifications::run(context.clone()));
+    tasks.spawn(poold_api::volume::moves::balance(context.clone(), agents.clone()));
     tasks.spawn(poold_api::monitoring::outages::run(context.clone(), agents.clone()));
     tasks.spawn(balancer::run(context.clone()));
     tasks.spawn(poold_host::containers::run(context.clone(), images.clone()));

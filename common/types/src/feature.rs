@@ -138,6 +138,10 @@ pub enum Feature {
     Containers,
     /// The pool records impaired hosts, and hosts whose guests run without a lease.
     HostHealth,
+    /// Block stores keep journals of their maps, and record the progress of resyncs.
+    StoreJournals,
+    /// Replicas move between disks, and placement spreads templates and thin volumes over them.
+    ReplicaMoves,
     /// After a blackout, a VM boots from its flushed writes although the host of a replica stays down.
     FlushedBoots,
     /// A notification channel records the recipients that refused a message.
@@ -209,7 +213,11 @@ impl Feature {
             | Self::Labels
             | Self::Containers
             | Self::Backups => 6,
-            Self::HostHealth | Self::FlushedBoots | Self::PartialDeliveries => 7,
+            Self::HostHealth
+            | Self::StoreJournals
+            | Self::ReplicaMoves
+            | Self::FlushedBoots
+            | Self::PartialDeliveries => 7,
         }
     }
 }

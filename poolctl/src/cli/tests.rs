@@ -199,6 +199,8 @@ const MANUAL: &[&str] = &[
     "vm password web admin --hash",
     "vm ssh-key web admin id.pub --replace",
     "vm set web --freeze off",
+    "volume move data --from h1 --to h1:/mnt/b",
+    "volume move data --from h1 --async",
     "volume scrub data",
     "volume scrub data --replica h2 --rate 100MiB",
     "volume scrub data --async",

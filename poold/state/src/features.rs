@@ -110,16 +110,16 @@ impl PoolState {
             Command::Network(NetworkCommand::CreateNetwork(create)) => {
                 create.uses_newer_fields().then(|| Feature::HostNetworks.level())
             }
-            Command::Govern(Govern::SetPool(set))
-                if set.balance_interval_ms.is_some() || set.balance_threshold_percent.is_some() =>
-            {
-                Some(Feature::AutomaticBalance.level())
-            }
-            Command::Govern(Govern::SetPool(set)) => {
-                let of_profile = set.cpu_profile.and_then(level_of);
-                let of_nbd = set.nbd_policy.as_ref().map(|_| Feature::NbdPolicy.level());
-                set.unclaimed_keep_ms.map(|_| Feature::ChosenCopies.level()).max(of_profile).max(of_nbd)
-            }
+            Command::Govern(Govern::SetPool(set)) => [
+                set.cpu_profile.and_then(level_of),
+                set.nbd_policy.as_ref().map(|_| Feature::NbdPolicy.level()),
+                set.unclaimed_keep_ms.map(|_| Feature::ChosenCopies.level()),
+                set.balance_interval_ms.map(|_| Feature::AutomaticBalance.level()),
+                set.balance_threshold_percent.map(|_| Feature::AutomaticBalance.level()),
+                set.disk_balance.map(|_| Feature::ReplicaMoves.level()),
+            ]
+            .into_iter()
+            .fold(None, Option::max),
             Command::User(UserCommand::CreateUser { scope, .. })
             | Command::Govern(Govern::CreateAccessToken { scope, .. })
                 if !scope.is_empty() =>

@@ -5,7 +5,8 @@
 
 use crate::{
     features::Feature,
-    state::{DiskMaintenance, Host, HostState, PoolState, Volume},
+    limits::STORE_REPLICAS_PERCENT_MAX,
+    state::{DiskMaintenance, Host, HostState, PoolState, StoreSpace, Volume},
 };
 
 /// Maximum number of volumes listed by name in a warning; further volumes are only counted.
@@ -19,6 +20,36 @@ impl PoolState {
                 && !host.is_witness()
                 && self.host_removal_policy(host.id).is_none()
                 && self.stores_of(host.id).any(|store| store.duty() == DiskMaintenance::Active)
+        })
+    }
+
+    /// Returns how much volume data fits with the default number of replicas before the disks refuse new replicas: in
+    /// all, and in addition to what they hold.
+    #[must_use]
+    pub fn usable_bytes(&self) -> [u64; 2] {
+        [false, true].map(|counts_used| {
+            let room = |space: StoreSpace| {
+                (space.capacity.0 / 100 * STORE_REPLICAS_PERCENT_MAX).saturating_sub(if counts_used {
+                    space.used.0
+                } else {
+                    0
+                })
+            };
+            let of_host = |host: &Host| {
+                let disks = self
+                    .stores_of(host.id)
+                    .filter(|it| it.duty() == DiskMaintenance::Active && it.problem().is_none());
+                disks.filter_map(|disk| disk.space()).map(room).fold(0, u64::saturating_add)
+            };
+            let mut hosts: Vec<u64> = self.replica_hosts().map(of_host).collect();
+            hosts.sort_unstable();
+            // The largest hosts hold one replica each at most, so the others must have room for the rest.
+            let replicas = self.default_replicas() as usize;
+            let limit = |largest: usize| {
+                hosts.iter().rev().skip(largest).copied().fold(0, u64::saturating_add)
+                    / (replicas - largest) as u64
+            };
+            (0..replicas).map(limit).min().unwrap_or(0)
         })
     }
 

@@ -87,7 +87,10 @@ impl World {
         let disk = slot.drive.disk.clone();
         let engine =
             Engine::open(Arc::new(disk.clone()), Promises::new(disk.clone()), Checkpoints::new(disk));
-        slot.engine = Some(engine.unwrap_or_else(|error| panic!("{store}: {error}")));
+        let engine = slot.engine.insert(engine.unwrap_or_else(|error| panic!("{store}: {error}")));
+        if self.state.has_feature(pool_state::features::Feature::StoreJournals) {
+            engine.upgrade_format().unwrap();
+        }
         self.connect_to(store);
     }
 

@@ -116,6 +116,8 @@ pub enum Step {
     AddDisk { host: u64 },
     /// Drains a disk and removes it from the pool.
     RemoveDisk { disk: usize },
+    /// Moves a replica to the best other disk.
+    MoveReplica { volume: usize, replica: usize },
     /// Returns a drained disk to service, or cancels its removal.
     UseDisk { disk: usize },
     /// Makes a disk fail, or repairs a failed disk.
@@ -145,6 +147,13 @@ impl World {
     fn volume_at(&self, at: usize) -> Option<VolumeId> {
         let same = self.last_used.filter(|id| at.is_multiple_of(2) && self.guests.contains_key(id));
         same.or_else(|| self.guests.keys().nth(at / 2 % self.guests.len().max(1)).copied())
+    }
+
+    fn move_replica(&mut self, volume: usize, replica: usize) {
+        let Some(volume) = self.volume_at(volume).and_then(|id| self.state.volumes.get(&id)) else { return };
+        let (from, to) =
+            (volume.replicas[replica % volume.replicas.len()], pool_state::command::MoveTarget::Any);
+        self.ask_pool(VolumeCommand::MoveReplica { volume: volume.id, from, to });
     }
 
     fn vm_at(&self, at: usize) -> Option<VmId> {
@@ -251,6 +260,7 @@ impl World {
                 let remove = DiskCommand::RemoveDisk { disk: self.store_at(disk), copies: Copies::AsMany };
                 self.ask_pool(remove);
             }
+            Step::MoveReplica { volume, replica } => self.move_replica(volume, replica),
             Step::UseDisk { disk } => {
                 let disk = self.store_at(disk);
                 self.ask_pool(DiskCommand::UseDisk { disk });

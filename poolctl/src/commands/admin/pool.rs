@@ -48,6 +48,7 @@ pub enum PoolCommand {
     ///   nbd-listen=DIR,PORTS     Where operators may serve NBD, such as /run/nbd,10809-10899, or any, or none
     ///   balance-interval=TIME    Time between runs of automatic balancing, such as 1h, or never
     ///   balance-threshold=NUMBER Difference in memory load between hosts above which it acts, in percent
+    ///   disk-balance=on|off      Whether replicas move from fuller disks to emptier ones
     #[command(verbatim_doc_comment)]
     Set {
         /// Setting to change, as KEY=VALUE; may be repeated
@@ -122,6 +123,7 @@ async fn set(settings: Vec<Setting>, session: &mut Session) -> Result<(), Failur
                 request.balance_interval_ms = Some(u64::try_from(interval.as_millis()).unwrap_or(u64::MAX));
             }
             Setting::BalanceThreshold(percent) => request.balance_threshold_percent = Some(percent),
+            Setting::DiskBalance(is_on) => request.disk_balance = Some(is_on),
             Setting::NbdListen(policy) => request.nbd_listen = policy,
             Setting::ScrubRate(rate) => request.scrub_bytes_per_s = rate.0,
             Setting::UnclaimedKeep(time) => {
@@ -136,6 +138,10 @@ async fn set(settings: Vec<Setting>, session: &mut Session) -> Result<(), Failur
     if !request.nbd_listen.is_empty() {
         require_level(session, PoolSetting::NbdListen.feature(), "setting nbd-listen").await?;
     }
+    let sets_disks = request.disk_balance.is_some();
+    if sets_disks {
+        require_level(session, PoolSetting::DiskBalance.feature(), "setting disk-balance").await?;
+    }
     let pool = call!(session.client, PoolServiceClient, set, request).await?;
     let mut sentence = format!(
         "pool {}: replicas-default {}, cpu-overcommit {}, cpu-profile {}",
@@ -144,7 +150,14 @@ async fn set(settings: Vec<Setting>, session: &mut Session) -> Result<(), Failur
     if sets_balancing {
         sentence += &format!(", automatic balancing {}", balancing(&pool));
     }
+    if sets_disks {
+        sentence += &format!(", disk-balance {}", disk_balance(&pool));
+    }
     session.output.changed(&pool, &sentence)
+}
+
+fn disk_balance(pool: &Pool) -> &'static str {
+    if pool.disk_balance { "on" } else { "off" }
 }
 
 fn balancing(pool: &Pool) -> String {
@@ -234,6 +247,8 @@ impl Object for v1::Pool {
         "CPU PROFILE",
         "CA ENDS",
         "BALANCING",
+        "DISK BALANCE",
+        "USABLE SPACE",
     ];
 
     fn name(&self) -> String {
@@ -263,6 +278,13 @@ impl Object for v1::Pool {
             self.cpu_profile.clone(),
             timestamp(self.ca_ends_ms),
             balancing(self),
+            disk_balance(self).to_owned(),
+            match self.usable_bytes {
+                0 => String::new(),
+                all => {
+                    format!("{} of {} free", proto::ByteCount(self.usable_free_bytes), proto::ByteCount(all))
+                }
+            },
         ]
     }
 }

@@ -5,6 +5,7 @@ mod explain;
 mod import_export;
 mod list;
 mod lost_found;
+mod moves;
 mod recover;
 pub mod redundancy;
 mod set;
@@ -226,6 +227,10 @@ pub enum VolumeCommand {
         #[arg(long = "async")]
         detach: bool,
     },
+    /// Move a replica to another disk or host
+    ///
+    /// A VM may keep using the volume. The old replica is dropped once the new one is in sync.
+    Move(moves::MoveArguments),
     /// Recover a permanently unavailable volume from one of its remaining replicas
     ///
     /// First lists the replicas, with the time of their last write and how much they differ from the newest. All other
@@ -335,6 +340,7 @@ pub async fn run(command: VolumeCommand, session: &mut Session) -> Result<(), Fa
         VolumeCommand::Scrub { volumes, replica, rate, detach } => {
             scrub(session, volumes, (replica, rate), detach).await
         }
+        VolumeCommand::Move(arguments) => moves::run(arguments, session).await,
         VolumeCommand::Recover(arguments) => recover::run(arguments, session).await,
         VolumeCommand::LostFound(command) => lost_found::run(command, session).await,
         VolumeCommand::Delete { mut volumes, selector, yes } => {

@@ -137,6 +137,7 @@ pub(super) const PUBLIC: &[(&str, Methods)] = &[
             ("Revert", OPERATE),
             ("CloneSnapshot", OPERATE),
             ("Scrub", OPERATE),
+            ("MoveReplica", OPERATE),
             ("Import", OPERATE),
             // `Export` needs more than view access, because it reveals the whole content of the volume.
             ("Export", OPERATE),

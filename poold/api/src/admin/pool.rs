@@ -50,6 +50,7 @@ impl PoolApi {
 /// Builds the API message for the pool, as seen from this host.
 pub fn view(consensus: &Consensus, state: &PoolState) -> v1::Pool {
     let name = |host| state.host_name(host);
+    let [usable_bytes, usable_free_bytes] = state.usable_bytes();
     v1::Pool {
         id: state.settings.pool_id.clone(),
         name: state.settings.name.clone(),
@@ -81,6 +82,9 @@ pub fn view(consensus: &Consensus, state: &PoolState) -> v1::Pool {
         nbd_listen: state.settings.nbd_policy.to_string(),
         balance_interval_ms: state.balancing.interval_ms,
         balance_threshold_percent: state.balancing.threshold_percent,
+        disk_balance: pool_state::planner::disks::is_enabled(state),
+        usable_bytes,
+        usable_free_bytes,
     }
 }
 
@@ -210,6 +214,7 @@ impl PoolService for PoolApi {
             nbd_listen,
             balance_interval_ms,
             balance_threshold_percent,
+            disk_balance,
         } = request.into_inner();
         let nbd_policy = (!nbd_listen.is_empty()).then(|| nbd_listen.parse()).transpose();
         let nbd_policy =
@@ -226,11 +231,12 @@ impl PoolService for PoolApi {
             nbd_policy,
             balance_interval_ms,
             balance_threshold_percent,
+            disk_balance,
         };
         if change == PoolChange::default() {
             return Err(Status::invalid_argument(
                 "no setting is given: name, replicas-default, cpu-overcommit, cpu-profile, scrub-interval, scrub-rate, \
-                 unclaimed-keep, balance-interval, balance-threshold or nbd-listen",
+                 unclaimed-keep, balance-interval, balance-threshold, disk-balance or nbd-listen",
             ));
         }
         let command = Command::Govern(Govern::SetPool(change));

@@ -296,8 +296,15 @@ fn outgrows(state: &PoolState, volume: &Volume) -> String {
     format!("it can never hold {size}, since it has replicas on smaller disks: {}", disks.join(", "))
 }
 
-/// Describes the pending change of a volume's replica count; empty if there is none.
+/// Describes the pending change of a volume's replicas; empty if there is none.
 fn pending(state: &PoolState, volume: &Volume) -> String {
+    if let Some(moving) = volume.moving {
+        return format!(
+            "the replica on {} moves to {}",
+            state.store_name(moving.from),
+            state.store_name(moving.to)
+        );
+    }
     let (present, wanted) = (state.staying_replicas(volume).len(), volume.replicas_wanted as usize);
     let some = |count: usize| format!("{count} replica{}", if count == 1 { "" } else { "s" });
     if present > wanted {
@@ -478,6 +485,7 @@ pub fn waiting_task(state: &PoolState, task: &Task, obstacle: Option<String>) ->
         }
         TaskKind::PoolBalance if state.balancing.task == Some(task.id) => "automatic".to_owned(),
         TaskKind::PoolBalance => format!("migrations left: {}", pool_state::balance::plan(state).len()),
+        TaskKind::VolumeMove { to, .. } => format!("copying to {}", state.store_name(to)),
         TaskKind::VolumeImport { .. }
         | TaskKind::VolumeExport { .. }
         | TaskKind::VolumeCopy { .. }

@@ -29,7 +29,9 @@ pub fn volume(state: &PoolState, volume: &Volume, facts: &Facts) -> v1::Volume {
     let open = volume.owner.and_then(|owner| facts.open(owner.host, volume.id));
     let reports = reports([volume], facts);
     for (replica, store) in view.replicas.iter_mut().zip(&volume.replicas) {
-        replica.obstacle = state.stall_of(volume, *store, &reports).map_or("", Stall::cause).to_owned();
+        let slow = state.is_slow_member(volume, *store, &reports).then_some(Stall::TooSlow);
+        replica.obstacle =
+            state.stall_of(volume, *store, &reports).or(slow).map_or("", Stall::cause).to_owned();
         replica.used_bytes = facts.used_bytes(state.host_of_store(*store), volume.id);
         let resyncs = open.map(|open| open.resyncs.as_slice()).unwrap_or_default();
         replica.sync = resyncs.iter().find(|resync| resync.host_id == store.0).map(sync);
@@ -185,7 +187,9 @@ pub fn hosts_of(state: &PoolState, task: &Task) -> Option<HostId> {
             task.executor?
         }
         TaskKind::VolumeCopy { volume } => state.volumes.get(&volume)?.service.as_ref()?.host,
-        TaskKind::VolumeScrub { volume } => state.volumes.get(&volume)?.owner?.host,
+        TaskKind::VolumeScrub { volume } | TaskKind::VolumeMove { volume, .. } => {
+            state.volumes.get(&volume)?.owner?.host
+        }
         _ => return None,
     };
     state.hosts.get(&host).filter(|host| Host::is_up(host)).map(|host| host.id)
@@ -209,6 +213,19 @@ fn progress(task: &Task, host: HostId, facts: &Facts) -> Option<TaskProgress> {
             total_bytes: 0,
             bytes_per_s: rate(done_bytes, scrub.running_ms),
             remaining_ms: left_ms.checked_div(u64::from(scrub.permille)),
+        });
+    }
+    if let TaskKind::VolumeMove { volume, to, .. } = task.kind {
+        let resync = facts.open(host, volume)?.resyncs.iter().find(|resync| resync.host_id == to.0)?;
+        let ReplicaSync { copied_bytes: done_bytes, left_bytes, permille, bytes_per_s, remaining_ms } =
+            sync(resync);
+        let total_bytes = permille.map_or(0, |_| done_bytes + left_bytes);
+        return Some(TaskProgress {
+            permille: permille.unwrap_or(0),
+            done_bytes,
+            total_bytes,
+            bytes_per_s,
+            remaining_ms,
         });
     }
     let work = facts.0.get(&host)?.progress.iter().find(|work| work.task_id == task.id.0)?;

@@ -24,9 +24,9 @@ use proto::{
     ByteCount, HostId, VolumeId,
     v1::{
         self, CloneVolumeRequest, CreateVolumeRequest, DeleteVolumeRequest, ExportVolumeRequest,
-        ImportVolumePart, ListVolumesRequest, ListVolumesResponse, ResizeVolumeRequest, ScrubVolumeRequest,
-        ServeNbdRequest, SetVolumeRequest, SnapshotChangeRequest, Task, Volume, VolumeChangeRequest,
-        VolumeRef, volume_service_server::VolumeService,
+        ImportVolumePart, ListVolumesRequest, ListVolumesResponse, MoveReplicaRequest, ResizeVolumeRequest,
+        ScrubVolumeRequest, ServeNbdRequest, SetVolumeRequest, SnapshotChangeRequest, Task, Volume,
+        VolumeChangeRequest, VolumeRef, volume_service_server::VolumeService,
     },
 };
 use std::sync::Arc;
@@ -235,6 +235,13 @@ impl VolumeService for VolumeApi {
         let bytes_per_s = (bytes_per_s_max > 0).then_some(bytes_per_s_max);
         let command = Command::Volume(VolumeCommand::ScrubVolume { volume, replica, bytes_per_s });
         let (outcome, state) = self.context.change(&principal, meta, command).await?;
+        Ok(Response::new(views::task_begun(&state, outcome)?))
+    }
+
+    async fn move_replica(&self, request: Request<MoveReplicaRequest>) -> Result<Response<Task>, Status> {
+        let (principal, request) = (require_user(&request)?, request.into_inner());
+        let command = super::moves::command(&*self.context.read().await?, &request)?;
+        let (outcome, state) = self.context.change(&principal, request.meta, command).await?;
         Ok(Response::new(views::task_begun(&state, outcome)?))
     }
 

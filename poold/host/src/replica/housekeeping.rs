@@ -9,6 +9,7 @@ use super::unclaimed::Unclaimed;
 use pool_state::{
     PoolState,
     command::{Command, DiskCommand, DiskServes, HostCommand, ReportInventory, UpdateHost, VolumeCommand},
+    features::Feature,
     state::{HostState, StoreSpace},
     stored::{IsrCorrection, StoreContents},
 };
@@ -39,6 +40,7 @@ pub struct Housekeeper {
     unclaimed: Unclaimed,
     labels: Labels,
     boot_id: String,
+    is_upgraded: bool,
 }
 
 /// The parts of the pool state whose change triggers a housekeeping pass.
@@ -50,11 +52,15 @@ impl Housekeeper {
         // since.
         let dir = server.folder().path();
         let (unclaimed, labels) = (Unclaimed::open(dir), Labels::open(dir));
-        Self { context, store, server, unclaimed, labels, boot_id }
+        Self { context, store, server, unclaimed, labels, boot_id, is_upgraded: false }
     }
 
     /// Runs one housekeeping pass and returns the store's statistics.
     pub async fn pass(&mut self) -> StoreFacts {
+        if !self.is_upgraded && self.context.consensus.local().has_feature(Feature::StoreJournals) {
+            self.server.upgrade_format().await;
+            self.is_upgraded = true;
+        }
         let freed = self.settle().await;
         if self.account().await && self.report_replicas().await {
             self.report_snapshots().await;
@@ -66,6 +72,9 @@ impl Housekeeper {
         match facts.usage {
             Some(usage) => self.report_space(usage).await,
             None => tracing::warn!(store = %self.store, "can't read the usage of the block store's disk"),
+        }
+        if facts.usage.is_some_and(Usage::needs_watching) {
+            self.server.check_space().await;
         }
         self.free(freed).await;
         self.note_labels().await;

@@ -136,6 +136,7 @@ impl Change<'_> {
                 self.end_transfer_session(volume, TaskState::Cancelled)?;
             }
             (TaskKind::VolumeScrub { volume }, _) => self.end_scrub(volume, TaskState::Cancelled)?,
+            (TaskKind::VolumeMove { volume, .. }, _) => self.end_move(volume, id, TaskState::Cancelled)?,
             (TaskKind::Backup { .. }, _) => self.end_job(id, TaskState::Cancelled)?,
             (TaskKind::VmClone { .. }, _) => {
                 self.abort_vm_clone(id, TaskState::Cancelled)?;
@@ -241,6 +242,7 @@ impl Change<'_> {
                 self.end_transfer_session(volume, late(timed_out))?;
             }
             TaskKind::VolumeScrub { volume } => self.end_scrub(volume, late(timed_out))?,
+            TaskKind::VolumeMove { volume, .. } => self.end_move(volume, id, late(timed_out))?,
             TaskKind::Backup { .. } => self.end_job(id, late(timed_out))?,
             TaskKind::VmClone { .. } => {
                 self.abort_vm_clone(id, late("its disks were not cloned in time"))?;

@@ -116,6 +116,8 @@ pub struct PoolChange {
     pub balance_interval_ms: Option<u64>,
     #[serde(default, skip_serializing_if = "is_default")]
     pub balance_threshold_percent: Option<u32>,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub disk_balance: Option<bool>,
 }
 
 /// The certificate authority that replaces the current one in a CA rotation.

@@ -51,7 +51,8 @@ pub use vms::{
     VmMemoryMoved, VmSnapshotTaken,
 };
 pub use volumes::{
-    IsrChange, RecordDamage, ScrubEnd, ServiceEnd, SetVolume, TransferEnd, VolumeCommand, VolumeStart,
+    IsrChange, MoveTarget, RecordDamage, ScrubEnd, ServiceEnd, SetVolume, TransferEnd, VolumeCommand,
+    VolumeStart,
 };
 
 use serde::{Deserialize, Serialize};

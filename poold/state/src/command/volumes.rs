@@ -196,6 +196,16 @@ pub enum VolumeCommand {
     RaiseReplicas,
     /// Reports the blocks of a volume that no replica can read, as checked by the owner. Returns `Outcome::Volume`.
     RecordDamage(RecordDamage),
+    /// Moves a replica to another store. Returns `Outcome::Task`.
+    MoveReplica { volume: VolumeId, from: StoreId, to: MoveTarget },
+}
+
+/// The stores among which a replica's new place is chosen.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum MoveTarget {
+    Disk(StoreId),
+    Host(HostId),
+    Any,
 }
 
 /// Content of [`VolumeCommand::SetVolume`]. A field that is `None` is left unchanged.

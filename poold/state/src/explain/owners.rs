@@ -72,7 +72,9 @@ impl Stall {
             Self::Unreachable => format!("check the network to host {host}: `poolctl host check {host}`"),
             Self::NoSpace => format!("free space on {disk}, or add a disk with `poolctl disk add`"),
             Self::NoSource => "check the hosts and disks of the in-sync replicas".to_owned(),
-            Self::TooSlow => "limit the writes for a while with `poolctl volume set`".to_owned(),
+            Self::TooSlow => format!(
+                "check {disk} and its network, move the replica with `poolctl volume move`, or limit the writes"
+            ),
             Self::Refused | Self::Failed => format!("check `poolctl disk list` and the log of host {host}"),
             Self::NeedsUpgrade => {
                 "overwrite the block, or finish the upgrade: `poolctl upgrade status`".to_owned()
@@ -94,6 +96,13 @@ impl PoolState {
             Some(report) => report.stalled.get(&store).copied(),
             None => (self.store(store)?.space()?.percent() >= RESYNC_PERCENT_MAX).then_some(Stall::NoSpace),
         }
+    }
+
+    /// Returns whether an in-sync replica delays the volume's writes, and is needed for its write minimum.
+    #[must_use]
+    pub fn is_slow_member(&self, volume: &Volume, store: StoreId, reports: &OwnerReports) -> bool {
+        let stall = reports.get(&volume.id).and_then(|report| report.stalled.get(&store));
+        stall == Some(&Stall::TooSlow) && volume.isr_member(store).is_some()
     }
 
     /// Describes the first stalled resync of a volume in one sentence.

@@ -70,6 +70,13 @@ pub fn replica_gone_since(state: &PoolState, volume: &Volume, id: StoreId) -> Op
 #[must_use]
 pub fn explain_volume(state: &PoolState, volume: &Volume, reports: &OwnerReports) -> VolumeExplanation {
     let mut answer = explain_replicas(state, volume, reports);
+    for store in volume.replicas.iter().filter(|store| state.is_slow_member(volume, **store, reports)) {
+        let (host, disk) = (state.host_name(state.host_of_store(*store)), state.store_name(*store));
+        answer
+            .reasons
+            .push(format!("its replica on {disk} delays every write, and is needed for the write minimum"));
+        answer.remedies.extend(Stall::TooSlow.remedy(&host, &disk));
+    }
     if let Some(damage) = state.damage_of(volume) {
         answer.remedies.extend(damage_remedies(state, volume, &damage));
         let worse = usize::from(state.why_unavailable(volume).is_some());
@@ -269,6 +276,16 @@ mod tests {
         assert_eq!(copied.reasons, ["its replica on h4 lacks the latest writes"]);
         assert_eq!(copied.next, Some(NextStep::soon("the replica on h4 is brought up to date")));
         assert!(copied.remedies.is_empty(), "the pool does it alone: {copied:?}");
+    }
+
+    #[test]
+    fn a_slow_member_is_named() {
+        let mut pool = Pool::new(3);
+        let (id, slow) = (pool.volume("data"), pool.hosts()[1].into());
+        let report =
+            crate::explain::OwnerReport { lacks_space: false, stalled: [(slow, Stall::TooSlow)].into() };
+        let answer = explain_volume(&pool.state, pool.state.volume(id).unwrap(), &[(id, report)].into());
+        assert!(answer.reasons[0].starts_with("its replica on h2 delays every write"), "{answer:?}");
     }
 
     #[test]

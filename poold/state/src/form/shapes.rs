@@ -8,7 +8,7 @@ use crate::{
     Command, PoolState,
     command::{
         AlertCommand, BackupCommand, CloneSource, ClusterCommand, Creation, DiskCommand, Govern,
-        GroupCommand, HostCommand, ImageCommand, MemoryStep, MetadataCommand, MigrationCommand,
+        GroupCommand, HostCommand, ImageCommand, MemoryStep, MetadataCommand, MigrationCommand, MoveTarget,
         NetworkCommand, NewGateway, NewRange, NewSubnet, PoolCommand, RemoveMode, RestartCause, ScrubEnd,
         ServiceEnd, StopReason, TemplateCommand, TransferEnd, UnclaimedCommand, UpdateStep, Updates,
         UserCommand, VmCommand, VolumeCommand,
@@ -264,6 +264,7 @@ pub fn of_entries() -> Shapes {
         NetworkConfig,
         TransferEnd,
         ServiceEnd,
+        MoveTarget,
         ScrubEnd,
         NewSubnet,
         NewRange,

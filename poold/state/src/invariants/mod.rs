@@ -325,7 +325,11 @@ fn check_volume(state: &PoolState, volume: &Volume) -> Result<(), Violation> {
     let replicas: BTreeSet<StoreId> = volume.replicas.iter().copied().collect();
     let distinct = members.len() == volume.isr.len() && replicas.len() == volume.replicas.len();
     let known = replicas.iter().all(|id| state.store(*id).is_some_and(|store| store.host.is_member()));
-    if !distinct || !known || members.is_empty() || !members.is_subset(&replicas) {
+    let is_orphan = volume.moving.is_some_and(|it| {
+        !replicas.is_superset(&[it.from, it.to].into())
+            || !state.tasks.get(&it.task).is_some_and(|task| task.is_running())
+    });
+    if is_orphan || !distinct || !known || members.is_empty() || !members.is_subset(&replicas) {
         return Err(Violation::BadIsr { volume: id });
     }
     // Replicas that are not being removed must be on distinct hosts, so that one host failure costs at most one
@@ -479,6 +483,8 @@ fn check_tasks(state: &PoolState) -> Result<(), Violation> {
                 let scrub = state.volumes.get(&volume).and_then(|volume| volume.scrub);
                 scrub.is_some_and(|scrub| scrub.task == task.id)
             }
+            // The planner ends a move whose replicas or volume are gone.
+            TaskKind::VolumeMove { .. } => true,
             TaskKind::VmClone { .. } => state.clonings.contains(&task.id),
             TaskKind::VmSnapshot { snapshot } => {
                 state.vm_snapshots.get(&snapshot).is_some_and(|snapshot| !snapshot.is_ready())

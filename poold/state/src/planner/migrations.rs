@@ -74,7 +74,7 @@ impl Draft {
                 | TaskKind::SnapshotDelete { .. }
                 | TaskKind::VolumeRewrite { .. } => continue,
                 // A disk removal needs no steps here: the general replica planning relocates the disk's replicas.
-                TaskKind::DiskRemove { .. } => {}
+                TaskKind::DiskRemove { .. } | TaskKind::VolumeMove { .. } => {}
             }
             // Always try `FinishTask`; the draft state rejects it until the task has nothing left to do.
             self.propose(Command::Pool(PoolCommand::FinishTask { task }));

@@ -7,6 +7,7 @@
 //! in-sync sets is deliberately left to each volume's owner, since only the owner knows what a replica has.
 
 mod backups;
+pub mod disks;
 mod memory;
 mod migrations;
 mod replicas;

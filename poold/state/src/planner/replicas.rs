@@ -73,7 +73,17 @@ impl Draft {
         };
         // Skip volumes that await the replica inventory after a pool recovery: any of their replicas may be the newest.
         let may_change = |volume: &&Volume| !in_place(volume) && !self.state.awaits_inventory(volume.id);
-        self.unsettled().filter(may_change).map(|volume| volume.id).collect()
+        self.least_redundant_first(self.unsettled().filter(may_change))
+    }
+
+    /// Orders volumes for repair: those that lack replicas, by the number that they have left, and then the others.
+    fn least_redundant_first<'a>(&self, volumes: impl Iterator<Item = &'a Volume>) -> Vec<VolumeId> {
+        let mut volumes: Vec<&Volume> = volumes.collect();
+        volumes.sort_by_cached_key(|volume| {
+            let serving = self.state.serving_members(volume).count();
+            if serving < volume.replicas_wanted as usize { serving } else { usize::MAX }
+        });
+        volumes.into_iter().map(|volume| volume.id).collect()
     }
 
     fn replace_replicas(&mut self, misplaced: &[VolumeId]) {
@@ -119,7 +129,7 @@ impl Draft {
 
     fn work_on_volumes(&mut self) {
         // Every volume that needs a volume process counts as unsettled, so the settled ones need not be scanned.
-        let volumes: Vec<VolumeId> = self.unsettled().map(|volume| volume.id).collect();
+        let volumes = self.least_redundant_first(self.unsettled());
         let mut working: BTreeMap<HostId, usize> = BTreeMap::new();
         let counted = self.unsettled().filter(|volume| !self.state.is_read_for_backup(volume));
         for service in counted.filter_map(|volume| volume.service.as_ref()) {

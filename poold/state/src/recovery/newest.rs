@@ -102,6 +102,7 @@ impl RecoveryRun<'_> {
             volume.unclaimed_at.clone_from(&now.unclaimed_at);
             volume.unclaimed_at.retain(|store| !replicas.contains(store));
             (volume.replicas, volume.isr, volume.left_out) = (replicas, isr, left_out);
+            volume.moving = None;
             volume.isr_version = volume.isr_version.max(now.isr_version).next();
             volume.chosen = now.chosen.filter(|chosen| volume.replicas.contains(chosen));
             volume.chosen_half_made = now.chosen_half_made && volume.chosen.is_some();

@@ -180,6 +180,8 @@ pub enum VolumeRejection {
     /// The volume holds a VM's saved memory and can't be used as a disk.
     #[error("volume {volume} holds the memory of vm {vm}")]
     HoldsMemory { volume: String, vm: String },
+    #[error("the replica of volume {volume} can't be moved: {cause}")]
+    ReplicaNotMovable { volume: String, cause: String },
 }
 
 impl VolumeRejection {
@@ -207,6 +209,7 @@ impl VolumeRejection {
             Self::ReplicasWouldBeFewer { .. } => "COPIES_WOULD_BE_FEWER",
             Self::ReplicaNeeded { .. } => "REPLICA_NEEDED",
             Self::ReplicaNotInSync { .. } => "REPLICA_NOT_IN_SYNC",
+            Self::ReplicaNotMovable { .. } => "REPLICA_NOT_MOVABLE",
             Self::VolumeNotServed { .. } => "VOLUME_NOT_SERVED",
             Self::VmRunsOnVolume { .. } => "VM_RUNS_ON_VOLUME",
             Self::VolumeUnavailable { .. } => "VOLUME_UNAVAILABLE",
@@ -232,6 +235,7 @@ impl VolumeRejection {
             | Self::VolumeWouldShrink { volume, .. }
             | Self::ReplicaNotWanted { volume }
             | Self::ReplicaNotInSync { volume, .. }
+            | Self::ReplicaNotMovable { volume, .. }
             | Self::ReplicaNeeded { volume, .. }
             | Self::ReplicasWouldBeFewer { volume, .. }
             | Self::ZoneHasReplica { volume, .. }
@@ -271,6 +275,7 @@ impl VolumeRejection {
             Self::ReplicaNotInSync { volume, .. } => {
                 format!("wait until it is in sync: `poolctl volume show {volume}`")
             }
+            Self::ReplicaNotMovable { volume, .. } => format!("see `poolctl volume show {volume}` and `poolctl disk list`"),
             Self::VolumeNotServed { volume } => format!("see `poolctl volume show {volume}`"),
             Self::KnownToSuspended { vm, .. } => format!(
                 "resume the VM with `poolctl vm resume {vm}`, or discard its memory with `poolctl vm stop {vm} --force`"

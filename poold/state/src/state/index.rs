@@ -180,6 +180,7 @@ impl PoolState {
             && volume.replicas.iter().all(serves)
             && volume.service.is_none()
             && volume.scrub.is_none()
+            && volume.moving.is_none()
             && volume.rewriting.is_none()
             // A volume with a pending snapshot is never settled. The process that must take the snapshot depends on the
             // state of the volume's VM, which can change without any change to the volume.

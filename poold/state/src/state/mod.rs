@@ -85,7 +85,7 @@ pub use volume::damage_record::{BlockRange, DamageFindings, DamageRecord};
 pub use volume::inventory::{CopyCondition, InventoryReplica, InventoryStore, ReplicaInventory};
 pub use volume::lost_found::{UnclaimedCopy, UnclaimedData};
 pub(crate) use volume::record::is_same_log;
-pub use volume::record::{EpochStart, Holder, IsrMember, Volume, VolumeLimits, VolumeOwner};
+pub use volume::record::{EpochStart, Holder, IsrMember, ReplicaMove, Volume, VolumeLimits, VolumeOwner};
 pub use volume::scrub::{Scrub, ScrubCounts, ScrubRecord};
 pub use volume::service::{
     NbdExport, ServiceWanted, TransferKey, TransferPurpose, TransferSession, VolumeService,

@@ -118,6 +118,8 @@ pub enum TaskKind {
     Backup { kind: BackupTask },
     /// Changes a container's image or settings, and restarts it.
     ContainerUpdate,
+    /// Moves a replica to another disk.
+    VolumeMove { volume: VolumeId, from: StoreId, to: StoreId },
 }
 
 /// The kinds of backup tasks, ordered by the importance of their failures.
@@ -211,6 +213,7 @@ impl TaskKind {
             Self::VolumeRewrite { kind: RewriteKind::Revert, .. } => "volume.revert",
             Self::VolumeRewrite { kind: RewriteKind::Clone, .. } | Self::VolumeCopy { .. } => "volume.clone",
             Self::VolumeScrub { .. } => "volume.scrub",
+            Self::VolumeMove { .. } => "volume.move",
             Self::VmClone { .. } => "vm.clone",
             Self::DiskRemove { .. } => "disk.remove",
             Self::TemplateCopy => "template.copy",

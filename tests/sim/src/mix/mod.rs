@@ -131,7 +131,8 @@ static POWER: [(u64, StepGenerator); 2] = [
     (2, |random| Step::PowerCutAll { away: random.below(1 << HOSTS) }),
 ];
 
-static DISKS: [(u64, StepGenerator); 4] = [
+static DISKS: [(u64, StepGenerator); 5] = [
+    (3, |random| Step::MoveReplica { volume: any(random), replica: any(random) }),
     (2, |random| Step::AddDisk { host: random.below(HOSTS) }),
     (2, |random| Step::RemoveDisk { disk: any(random) }),
     (1, |random| Step::UseDisk { disk: any(random) }),

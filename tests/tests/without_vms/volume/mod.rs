@@ -3,6 +3,7 @@
 mod damage;
 mod exports;
 mod image_files;
+mod moves;
 mod nbd;
 mod resyncs;
 mod scrub;

@@ -183,6 +183,10 @@ impl Change<'_> {
             self.state.settings.nbd_policy = policy.clone();
             descriptions.push(format!("nbd-listen is {policy}"));
         }
+        if let Some(is_on) = change.disk_balance {
+            self.state.balancing.skips_disks = !is_on;
+            descriptions.push(format!("disk-balance is {}", if is_on { "on" } else { "off" }));
+        }
         descriptions.extend(self.set_balancing(change)?);
         self.pool_event(format!("{}, by {}", descriptions.join(", "), self.principal));
         Ok(Outcome::Done)

@@ -10,4 +10,4 @@ mod membership;
 mod removal;
 mod silences;
 #[cfg(test)]
-pub(super) mod tests;
+pub(crate) mod tests;

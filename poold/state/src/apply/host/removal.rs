@@ -28,10 +28,12 @@ impl PoolState {
         }
     }
 
-    /// Returns a volume's replicas on hosts and disks that are not being removed.
+    /// Returns a volume's replicas on hosts and disks that are not being removed, except the target of a move.
     #[must_use]
     pub fn staying_replicas(&self, volume: &Volume) -> Vec<StoreId> {
-        volume.replicas.iter().copied().filter(|store| self.store_removal_policy(*store).is_none()).collect()
+        let stays =
+            |store: &StoreId| self.store_removal_policy(*store).is_none() && !volume.is_moving_to(*store);
+        volume.replicas.iter().copied().filter(stays).collect()
     }
 
     /// Returns the number of replicas that a volume needs, not counting those on disks that are being removed.
@@ -62,6 +64,9 @@ impl PoolState {
     /// removed, or one beyond the wanted count.
     #[must_use]
     pub fn surplus_replica(&self, volume: &Volume) -> Option<StoreId> {
+        if volume.moving.is_some() {
+            return None;
+        }
         let needed = self.replicas_needed(volume);
         let stays = |id: StoreId| self.store_removal_policy(id).is_none();
         let serving: Vec<StoreId> = self.serving_members(volume).map(|member| member.store).collect();

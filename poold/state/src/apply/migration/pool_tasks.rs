@@ -14,7 +14,8 @@ use crate::{
     outcome::Outcome,
     rejection::Rejection,
     state::{
-        HostMaintenance, MigrationCause, MigrationOptions, PoolState, StartCause, TaskKind, TaskState, Vm,
+        HostMaintenance, MigrationCause, MigrationOptions, PoolState, ReplicaMove, StartCause, TaskKind,
+        TaskState, Vm,
     },
 };
 use types::{HostId, TaskId, VmId};
@@ -146,6 +147,9 @@ impl Change<'_> {
             TaskKind::HostRemove { host, .. } => self.is_ready_for_removal(host),
             TaskKind::HostRestore { host } => self.vms_drained_from(host).is_empty(),
             TaskKind::DiskRemove { disk, .. } => self.disk_is_empty(disk),
+            TaskKind::VolumeMove { volume, from, to } => {
+                return self.finish_move(volume, ReplicaMove { task: id, from, to });
+            }
             TaskKind::PoolBalance => {
                 let moving = |cause| cause == MigrationCause::Balance;
                 !self.state.running_migrations().any(|migration| moving(migration.cause))

@@ -343,22 +343,30 @@ impl PoolState {
         blockers.extend(self.obstacles(vm, host, PlacementPurpose::Migration { source }, &self.reserved()));
     }
 
-    /// Returns the stores that accept replicas, emptiest first. Stores that are about equally full are ordered by
-    /// replica count.
+    /// Returns the stores that accept replicas, emptiest first. Half of the space that their thin volumes may still
+    /// take counts as used. Stores that are about equally full are ordered by replica count.
     pub(crate) fn replica_stores(&self) -> Vec<StoreId> {
-        let mut counts: BTreeMap<StoreId, usize> =
-            self.stores().filter(Store::takes_replicas).map(|store| (store.id(), 0)).collect();
-        for replica in self.volumes.values().flat_map(|volume| &volume.replicas) {
-            if let Some(count) = counts.get_mut(replica) {
+        let mut loads: BTreeMap<StoreId, _> = self
+            .stores()
+            .filter(Store::takes_replicas)
+            .map(|store| (store.id(), (store.space(), 0_usize, 0_u64)))
+            .collect();
+        let counts_sizes = self.has_feature(Feature::ReplicaMoves);
+        for volume in self.volumes.values() {
+            for replica in &volume.replicas {
+                let Some((space, count, provisioned)) = loads.get_mut(replica) else { continue };
                 *count += 1;
+                *provisioned +=
+                    space.filter(|_| counts_sizes).map_or(0, |space| volume.size.min(space.capacity).0);
             }
         }
-        let step = |id: &StoreId| {
-            let space = self.store(*id).and_then(|store| store.space());
-            space.map_or(0, |space| space.percent() / STORE_STEP_PERCENT)
-        };
-        let mut stores: Vec<_> = counts.into_iter().collect();
-        stores.sort_by_key(|&(id, count)| (step(&id), count, id));
+        let mut stores: Vec<_> = loads.into_iter().collect();
+        stores.sort_by_key(|&(id, (space, count, provisioned))| {
+            let percent = space.map_or(0, |it| {
+                it.percent() + permille(provisioned.saturating_sub(it.used.0), it.capacity.0) / 20
+            });
+            (percent / STORE_STEP_PERCENT, count, id)
+        });
         stores.into_iter().map(|(id, _)| id).collect()
     }
 

@@ -1,5 +1,5 @@
-//! Template copies. Linked clones stay on the hosts of their origin, so a larger pool keeps each template on several
-//! sets of hosts.
+//! Template copies. Linked clones begin on the disks of their origin, so a larger pool keeps each template on several
+//! sets of hosts, and a template with many clones on further disks.
 //!
 //! ```text
 //!  newest version on too few hosts ─▶ CopyTemplate ─▶ each disk: full copy ─▶ its snapshot ─▶ one more set to choose from
@@ -10,12 +10,13 @@
 
 use crate::{
     apply::{Applied, Change, find_mut},
+    features::Feature,
     limits::{CONTAINERS_PER_IMAGE_COPY, TEMPLATE_COPY_HOSTS, TEMPLATE_COPY_RETRY_MS},
     outcome::Outcome,
     rejection::{ObjectKind, Rejection, TemplateRejection},
     state::{
-        DiskProvisioning, EventKind, PoolState, Product, Provisioning, TaskKind, Template, TemplateCopy,
-        TemplateVersion, Volume,
+        DiskProvisioning, EventKind, PoolState, Product, Provisioning, Store, TaskKind, Template,
+        TemplateCopy, TemplateVersion, Volume,
     },
 };
 use std::{
@@ -23,7 +24,10 @@ use std::{
     cmp::Reverse,
     collections::{BTreeMap, BTreeSet},
 };
-use types::{HostId, SnapshotId, TemplateId};
+use types::{HostId, SnapshotId, StoreId, TemplateId};
+
+/// Number of VMs for each copy of a template at which it is copied to further disks of the same hosts.
+const VMS_PER_COPY: usize = 2;
 
 impl PoolState {
     /// Returns the templates whose newest version needs a copy on more hosts, each with that version's number.
@@ -34,6 +38,7 @@ impl PoolState {
         }
         let wanted = self.template_copies_wanted();
         let containers = LazyCell::new(|| self.containers_by_origin());
+        let clones = LazyCell::new(|| count(self.volumes.values().filter_map(|volume| volume.origin)));
         let due = self.templates.values().map(|template| (template.id, template.newest()));
         let due = due.filter(|(_, version)| {
             // Count only intact copies of the template: those that still have all their volumes and snapshots.
@@ -42,7 +47,11 @@ impl PoolState {
                 let users: usize = version.sets().flatten().filter_map(|disk| containers.get(disk)).sum();
                 users >= whole * CONTAINERS_PER_IMAGE_COPY
             };
-            whole < wanted
+            let is_crowded = || {
+                let users: usize = version.sets().filter_map(|disks| clones.get(disks.first()?)).sum();
+                users >= whole * VMS_PER_COPY
+            };
+            (whole < wanted || (whole < self.disk_sets(Store::may_have_replicas) && is_crowded()))
                 && version.copy_not_before_ms <= now_ms
                 && (version.spec.container.is_none() || is_popular())
         });
@@ -51,11 +60,15 @@ impl PoolState {
 
     /// Counts the containers by the snapshot from which their root disks were cloned.
     fn containers_by_origin(&self) -> BTreeMap<SnapshotId, usize> {
-        let mut counts = BTreeMap::new();
-        for origin in self.vms.values().filter_map(|vm| self.volumes.get(&vm.spec.root()?)?.origin) {
-            *counts.entry(origin).or_default() += 1;
+        count(self.vms.values().filter_map(|vm| self.volumes.get(&vm.spec.root()?)?.origin))
+    }
+
+    /// Returns how many copies of a template fit on distinct disks, among those that `count`.
+    fn disk_sets<'a>(&'a self, counts: impl Fn(&Store<'a>) -> bool) -> usize {
+        if self.disks.is_empty() || !self.has_feature(Feature::ReplicaMoves) {
+            return 0;
         }
-        counts
+        self.stores().filter(counts).count() / self.default_replicas() as usize
     }
 
     /// Returns the template versions that have more copies of their disks than the pool's size calls for. Hosts that
@@ -64,7 +77,7 @@ impl PoolState {
         if self.templates.is_empty() {
             return Vec::new();
         }
-        let needed = self.members().count() / TEMPLATE_COPY_HOSTS;
+        let needed = self.disk_sets(|_| true).max(self.members().count() / TEMPLATE_COPY_HOSTS);
         let versions = self
             .templates
             .values()
@@ -153,8 +166,8 @@ impl Change<'_> {
         let from = version.sets().find(|disks| self.state.can_be_reached(disks)).map(<[_]>::to_vec);
         let not_due = || TemplateRejection::CopyNotDue { template: name.clone() };
         let from = from.ok_or_else(not_due)?;
-        let present = self.state.hosts_of_version(version);
-        if self.state.hosts_with(|store| store.takes_replicas() && !present.contains(&store.host.id)) == 0 {
+        let present = self.state.stores_of_version(version);
+        if self.state.hosts_with(|store| store.takes_replicas() && !present.contains(&store.id())) == 0 {
             return Err(not_due().into());
         }
         let disk = |origin| DiskProvisioning { origin: Some(origin), ..DiskProvisioning::default() };
@@ -221,9 +234,26 @@ impl PoolState {
         version.sets().flat_map(|disks| self.hosts_of_disks(disks)).collect()
     }
 
-    /// Returns the hosts that a new template copy should avoid because they already have one.
-    pub(crate) fn hosts_to_avoid(&self, copy: &TemplateCopy) -> BTreeSet<HostId> {
-        let version = self.templates.get(&copy.template).and_then(|template| template.version(copy.version));
-        version.map(|version| self.hosts_of_version(version)).unwrap_or_default()
+    /// Returns the stores that have a template version. Below feature level 7, all stores of their hosts count.
+    fn stores_of_version(&self, version: &TemplateVersion) -> BTreeSet<StoreId> {
+        let volumes: Vec<&Volume> =
+            version.sets().filter_map(|disks| self.volumes_of(disks)).flatten().collect();
+        let counts = |store: &StoreId| {
+            !self.has_feature(Feature::ReplicaMoves) || volumes.iter().any(|it| it.replicas.contains(store))
+        };
+        let stores = self.hosts_of_version(version).into_iter().flat_map(|host| self.stores_of(host));
+        stores.map(|store| store.id()).filter(counts).collect()
     }
+
+    /// Returns the stores that a new template copy should avoid because they already have one.
+    pub(crate) fn stores_to_avoid(&self, copy: &TemplateCopy) -> BTreeSet<StoreId> {
+        let version = self.templates.get(&copy.template).and_then(|template| template.version(copy.version));
+        version.map(|version| self.stores_of_version(version)).unwrap_or_default()
+    }
+}
+
+fn count(origins: impl Iterator<Item = SnapshotId>) -> BTreeMap<SnapshotId, usize> {
+    let mut counts = BTreeMap::new();
+    origins.for_each(|origin| *counts.entry(origin).or_default() += 1);
+    counts
 }

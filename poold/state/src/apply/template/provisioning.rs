@@ -207,7 +207,7 @@ impl Change<'_> {
                 let name = self.state.provisioned_disk_name(provisioning, position);
                 let outcome = match &provisioning.product {
                     Product::Copy(copy) => {
-                        self.copy_snapshot_avoiding(*origin, &name, &self.state.hosts_to_avoid(copy))?
+                        self.copy_snapshot_avoiding(*origin, &name, &self.state.stores_to_avoid(copy))?
                     }
                     Product::Template(_) | Product::Vm(_) | Product::Update(_) => {
                         self.clone_volume(*origin, &name)?

@@ -378,7 +378,7 @@ fn what_is_refused_at_the_end_takes_the_disks_back() {
 }
 
 /// Ends, as successful, all transfer sessions that are copying template disks to other hosts.
-fn fill_copies(pool: &mut Pool) {
+pub(crate) fn fill_copies(pool: &mut Pool) {
     for _ in 0..4 {
         settle(pool);
         let lent = pool.state.volumes.values().filter_map(|volume| {

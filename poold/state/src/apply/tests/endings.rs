@@ -48,6 +48,7 @@ fn expectation(kind: TaskKind) -> (&'static str, Cancel) {
         TaskKind::SnapshotDelete { .. } => ("delete-snapshot", Cancel::Refused),
         TaskKind::VolumeCopy { .. } => ("copy", Cancel::Ends),
         TaskKind::VolumeScrub { .. } => ("scrub", Cancel::Ends),
+        TaskKind::VolumeMove { .. } => ("move", Cancel::Ends),
         TaskKind::VmClone { .. } => ("clone-vm", Cancel::Ends),
         TaskKind::VmSnapshot { .. } => ("snapshot-vm", Cancel::Ends),
         TaskKind::VmRevert { .. } => ("revert-vm", Cancel::Ends),
@@ -63,7 +64,7 @@ fn expectation(kind: TaskKind) -> (&'static str, Cancel) {
     }
 }
 
-const NAMES: [&str; 27] = [
+const NAMES: [&str; 28] = [
     "start",
     "stop",
     "reboot",
@@ -81,6 +82,7 @@ const NAMES: [&str; 27] = [
     "delete-snapshot",
     "copy",
     "scrub",
+    "move",
     "clone-vm",
     "snapshot-vm",
     "revert-vm",
@@ -200,6 +202,11 @@ fn begin_with_volume(kind: &str, pool: &mut Pool, key: TransferKey) -> TaskId {
             VolumeCommand::CopySnapshot { snapshot, name, replicas: None }.into()
         }
         "scrub" => VolumeCommand::ScrubVolume { volume, replica: None, bytes_per_s: None }.into(),
+        "move" => {
+            let from = pool.state.volume(volume).unwrap().replicas[0];
+            crate::apply::host::tests::disks::disk(pool, types::HostId(from.0), "/mnt/b");
+            VolumeCommand::MoveReplica { volume, from, to: crate::command::MoveTarget::Any }.into()
+        }
         "revert" => VolumeCommand::RevertVolume { snapshot: snapshot(pool, volume) }.into(),
         "clone" => {
             let (snapshot, name) = (snapshot(pool, volume), "linked".to_owned());

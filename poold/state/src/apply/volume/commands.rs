@@ -67,6 +67,7 @@ impl Change<'_> {
             VolumeCommand::PlaceReplica { volume, store, replaces } => {
                 self.place_replica(*volume, *store, *replaces)
             }
+            VolumeCommand::MoveReplica { volume, from, to } => self.move_replica(*volume, *from, *to),
             VolumeCommand::DropReplica { volume, store } => self.drop_replica(*volume, *store),
             VolumeCommand::WorkOnVolume { volume, host } => self.work_on_volume(*volume, *host),
             VolumeCommand::FinishVolumeWork { volume } => self.finish_volume_work(*volume),
@@ -107,6 +108,7 @@ pub(crate) fn volume_feature(command: &VolumeCommand) -> Feature {
             Feature::FurthestCopies
         }
         VolumeCommand::RecordDamage(_) => Feature::DamageReports,
+        VolumeCommand::MoveReplica { .. } => Feature::ReplicaMoves,
         _ => Feature::Base,
     }
 }
@@ -130,6 +132,7 @@ pub(crate) fn describe_volume(state: &PoolState, command: &VolumeCommand) -> Opt
         VolumeCommand::CloneVolume { name, .. } => ("volume.clone", format!("volume {name}")),
         VolumeCommand::CopySnapshot { name, .. } => ("volume.clone", format!("volume {name}")),
         VolumeCommand::ScrubVolume { volume: id, .. } => ("volume.scrub", volume(state, *id)),
+        VolumeCommand::MoveReplica { volume: id, .. } => ("volume.move", volume(state, *id)),
         VolumeCommand::ServeVolume { volume: id, .. } => ("volume.nbd", volume(state, *id)),
         VolumeCommand::RecoverVolume(choice) => ("volume.recover", volume(state, choice.copy.volume)),
         VolumeCommand::StopServingVolume { volume: id } => ("volume.nbd-stop", volume(state, *id)),

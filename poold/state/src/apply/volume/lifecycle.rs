@@ -55,18 +55,20 @@ impl Change<'_> {
         Ok(outcome)
     }
 
-    /// Creates a volume, placing replicas on the hosts in `avoid` only as a last resort.
+    /// Creates a volume, placing replicas on the stores in `avoid` and their hosts only as a last resort.
     pub(crate) fn create_volume_avoiding(
         &mut self,
         (name, size): (&str, ByteCount),
         replicas: Option<u32>,
-        avoid: &BTreeSet<HostId>,
+        avoid: &BTreeSet<StoreId>,
     ) -> Applied {
         check_name(ObjectKind::Volume, name, self.state.volumes.values().map(|volume| volume.name.as_str()))?;
         check_object_limit(ObjectKind::Volume, self.state.volumes.len(), VOLUMES_MAX)?;
         check_size(size)?;
         let mut candidates = self.state.replica_stores();
-        candidates.sort_by_key(|store| avoid.contains(&self.state.host_of_store(*store)));
+        let hosts: BTreeSet<HostId> = avoid.iter().map(|store| self.state.host_of_store(*store)).collect();
+        candidates
+            .sort_by_key(|store| (hosts.contains(&self.state.host_of_store(*store)), avoid.contains(store)));
         let can = self.state.hosts_of(&candidates).len();
         let may = self.state.hosts_with(|store| store.may_have_replicas());
         let replicas_wanted = self.state.replicas_of_new(replicas)?;

@@ -5,6 +5,7 @@ mod damage;
 mod inventory;
 pub(super) mod lifecycle;
 mod lost_found;
+mod moves;
 mod recover;
 mod relatives;
 mod replicas;

@@ -146,7 +146,14 @@ impl Change<'_> {
             && self.state.has_feature(Feature::Changes);
         let host = self.state.host_of_store(store);
         let has_one = staying.iter().any(|other| self.state.host_of_store(*other) == host);
-        if !room || !fits || !is_due || stalls || has_one || present.contains(&store) {
+        if !room
+            || !fits
+            || !is_due
+            || stalls
+            || has_one
+            || present.contains(&store)
+            || volume.moving.is_some()
+        {
             return Err(unwanted());
         }
         if volume.unclaimed_at.contains(&store) {

@@ -18,7 +18,7 @@ impl PoolState {
         let interval_ms = self.settings.scrub_interval_ms;
         let can = |volume: &&Volume| {
             let can = volume.rewriting.is_none() && self.serving_members(volume).next().is_some();
-            can && !volume.is_being_filled() && volume.scrub.is_none()
+            can && !volume.is_being_filled() && volume.scrub.is_none() && volume.moving.is_none()
         };
         if interval_ms == 0 {
             return Vec::new();

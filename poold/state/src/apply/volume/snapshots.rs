@@ -153,13 +153,14 @@ impl Change<'_> {
         let origin = self.state.volume(snapshot.volume)?;
         let below = origin.snapshots.iter().take_while(|other| **other <= id).count();
         let clone = VolumeId(self.index);
-        let isr: Vec<IsrMember> = self.state.serving_members(origin).cloned().collect();
+        let isr: Vec<IsrMember> =
+            self.state.serving_members(origin).filter(|it| !origin.is_moving_to(it.store)).cloned().collect();
         if isr.is_empty() {
             let (wanted, up) = (1, 0);
             return Err(Rejection::NotEnoughHosts { wanted, up });
         }
         let work = VolumeWork::Clone { origin: origin.id, snapshot: id, at };
-        let (replicas, wanted) = (origin.replicas.clone(), origin.replicas_wanted);
+        let replicas = origin.replicas.iter().copied().filter(|store| !origin.is_moving_to(*store)).collect();
         let volume = Volume {
             limits: origin.limits,
             replicas_explicit: origin.replicas_explicit,
@@ -168,7 +169,7 @@ impl Change<'_> {
             depth: origin.depth.saturating_add(u32::try_from(below).unwrap_or(u32::MAX)),
             scrub_from_ms: self.time_ms,
             created_ms: self.creation_ms(),
-            ..Volume::unused(clone, name, snapshot.size, replicas, wanted, isr)
+            ..Volume::unused(clone, name, snapshot.size, replicas, origin.replicas_wanted, isr)
         };
         self.state.volumes.insert(clone, volume);
         self.event(EventKind::VolumeCreated, format!("volume {name}"), "created as a clone".into());

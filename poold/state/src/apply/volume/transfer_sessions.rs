@@ -17,7 +17,7 @@ use crate::{
     },
 };
 use std::collections::BTreeSet;
-use types::{ByteCount, HostId, SnapshotId, VolumeId};
+use types::{ByteCount, HostId, SnapshotId, StoreId, VolumeId};
 
 /// Whether a volume still exists after its transfer session has ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -77,12 +77,12 @@ impl Change<'_> {
         self.start_snapshot_copy(id, |change, size| change.create_volume(name, size, replicas))
     }
 
-    /// Creates a full copy of a snapshot with as many replicas as its volume, on hosts outside `avoid` where possible.
+    /// Creates a full copy of a snapshot with as many replicas as its volume, on stores outside `avoid` where possible.
     pub(crate) fn copy_snapshot_avoiding(
         &mut self,
         id: SnapshotId,
         name: &str,
-        avoid: &BTreeSet<HostId>,
+        avoid: &BTreeSet<StoreId>,
     ) -> Applied {
         let origin = self.state.volume(self.state.snapshot(id)?.volume)?;
         let replicas = Some(origin.replicas_wanted);

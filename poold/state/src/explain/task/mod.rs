@@ -48,6 +48,9 @@ impl PoolState {
             TaskKind::DiskRemove { disk, .. } => {
                 self.removal_obstacle(task, reports).or_else(|| self.inventory_obstacle(disk))
             }
+            TaskKind::VolumeMove { .. } => self
+                .removal_obstacle(task, reports)
+                .or_else(|| self.absent_replica(self.volumes_of_task(task).first()?)),
             TaskKind::Backup { .. } => self.job_obstacle(task.id, now_ms),
             TaskKind::VmCreate | TaskKind::ContainerUpdate => of_volumes().or_else(of_vm),
             TaskKind::VolumeServe { .. }
@@ -124,6 +127,7 @@ impl PoolState {
             | TaskKind::VolumeImport { volume }
             | TaskKind::VolumeExport { volume }
             | TaskKind::VolumeScrub { volume }
+            | TaskKind::VolumeMove { volume, .. }
             | TaskKind::VolumeRewrite { volume, .. } => vec![volume],
         };
         ids.iter().filter_map(|id| self.volumes.get(id)).collect()

@@ -194,6 +194,8 @@ impl PoolState {
     #[must_use]
     pub fn replica_at(&self, volume: &crate::state::Volume, host: HostId) -> Option<StoreId> {
         let there = || volume.replicas.iter().copied().filter(|store| self.host_of_store(*store) == host);
-        there().find(|store| self.store_removal_policy(*store).is_none()).or_else(|| there().next())
+        there()
+            .find(|store| self.store_removal_policy(*store).is_none() && !volume.is_moving_to(*store))
+            .or_else(|| there().next())
     }
 }

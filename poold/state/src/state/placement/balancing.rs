@@ -13,10 +13,13 @@ pub struct Balancing {
     pub threshold_percent: u32,
     /// The task of the latest automatic run.
     pub task: Option<TaskId>,
+    /// Whether an operator has turned off the balancing of disks.
+    #[serde(default, skip_serializing_if = "crate::form::is_default")]
+    pub skips_disks: bool,
 }
 
 impl Default for Balancing {
     fn default() -> Self {
-        Self { interval_ms: 0, threshold_percent: BALANCE_THRESHOLD_PERCENT, task: None }
+        Self { interval_ms: 0, threshold_percent: BALANCE_THRESHOLD_PERCENT, task: None, skips_disks: false }
     }
 }

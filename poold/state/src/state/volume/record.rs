@@ -5,7 +5,7 @@ use crate::state::{DamageRecord, Rewriting, Scrub, ScrubRecord, VolumeService};
 use crate::{form::is_default, limits::EPOCH_HISTORY_MAX};
 use serde::{Deserialize, Serialize};
 use types::{
-    ByteCount, Epoch, HostId, Incarnation, IsrVersion, Sequence, SnapshotId, StoreId, VmId, VolumeId,
+    ByteCount, Epoch, HostId, Incarnation, IsrVersion, Sequence, SnapshotId, StoreId, TaskId, VmId, VolumeId,
 };
 
 pub use types::AttachmentSecret;
@@ -105,6 +105,16 @@ pub struct Volume {
     /// Whether the volume is known to hold no data although it has been opened; see `PoolState::is_empty_volume`.
     #[serde(default, skip_serializing_if = "is_default")]
     pub known_empty: bool,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub moving: Option<ReplicaMove>,
+}
+
+/// A running move of a replica. Both stores are among the volume's replicas, but `to` does not count toward their number.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReplicaMove {
+    pub task: TaskId,
+    pub from: StoreId,
+    pub to: StoreId,
 }
 
 impl Volume {
@@ -151,6 +161,7 @@ impl Volume {
             created_ms: 0,
             damage: None,
             known_empty: false,
+            moving: None,
             metadata: Default::default(),
         }
     }
@@ -288,6 +299,13 @@ impl Volume {
         self.left_out.retain(|member| member.store != store);
         self.chosen = self.chosen.filter(|chosen| *chosen != store);
         self.chosen_half_made &= self.chosen.is_some();
+        self.moving.take_if(|moving| [moving.from, moving.to].contains(&store));
+    }
+
+    /// Returns whether a replica is being moved to `store`.
+    #[must_use]
+    pub fn is_moving_to(&self, store: StoreId) -> bool {
+        self.moving.is_some_and(|moving| moving.to == store)
     }
 
     /// Returns a store's entry in the in-sync set, if it is a member.

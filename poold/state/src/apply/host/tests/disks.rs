@@ -26,29 +26,29 @@ fn serve(pool: &mut Pool, disk: StoreId) {
 }
 
 /// Adds a disk to a host and reports it as up.
-fn disk(pool: &mut Pool, host: HostId, path: &str) -> StoreId {
+pub(crate) fn disk(pool: &mut Pool, host: HostId, path: &str) -> StoreId {
     let disk = add(pool, host, path);
     serve(pool, disk);
     disk
 }
 
-fn fill(pool: &mut Pool, disk: StoreId, percent: u64) {
+pub(crate) fn fill(pool: &mut Pool, disk: StoreId, percent: u64) {
     let space = StoreSpace { used: ByteCount(percent * GIB), capacity: ByteCount(100 * GIB) };
     pool.accept(DiskCommand::SetDiskSpace { disk, space }.into());
 }
 
-fn fill_first(pool: &mut Pool, host: HostId, percent: u64) {
+pub(crate) fn fill_first(pool: &mut Pool, host: HostId, percent: u64) {
     let store = StoreSpace { used: ByteCount(percent * GIB), capacity: ByteCount(100 * GIB) };
     pool.accept(HostCommand::SetHostStore { host, store }.into());
 }
 
-fn remove(pool: &mut Pool, disk: StoreId) -> TaskId {
+pub(crate) fn remove(pool: &mut Pool, disk: StoreId) -> TaskId {
     let remove = DiskCommand::RemoveDisk { disk, copies: Copies::AsMany };
     let Outcome::Task(task) = pool.accept(remove.into()) else { panic!("it answers with its task") };
     task
 }
 
-fn replicas(pool: &Pool, volume: VolumeId) -> Vec<StoreId> {
+pub(crate) fn replicas(pool: &Pool, volume: VolumeId) -> Vec<StoreId> {
     pool.state.volume(volume).unwrap().replicas.clone()
 }
 

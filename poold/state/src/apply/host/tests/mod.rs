@@ -1,6 +1,6 @@
 //! Tests of the host commands.
 
-mod disks;
+pub(crate) mod disks;
 mod health;
 pub(crate) mod maintenance;
 mod membership;

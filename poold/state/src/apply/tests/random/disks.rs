@@ -38,3 +38,9 @@ pub(super) fn command(pool: &Pool, (kind, a, b, c): Roll) -> Command {
     };
     command.into()
 }
+
+pub(super) fn move_replica(pool: &Pool, volume: types::VolumeId, pick: u8) -> Command {
+    let replicas = pool.state.volumes.get(&volume).into_iter().flat_map(|volume| &volume.replicas);
+    let from = replicas.copied().cycle().nth(pick.into()).unwrap_or_else(|| store(pool, pick));
+    crate::command::VolumeCommand::MoveReplica { volume, from, to: crate::command::MoveTarget::Any }.into()
+}

@@ -208,6 +208,7 @@ fn of_volume_service(pool: &Pool, host: HostId, (kind, a, b, c): Roll) -> Comman
         }),
         36 => Command::Volume(VolumeCommand::StopServingVolume { volume }),
         37 => Command::Volume(VolumeCommand::VolumeServing { volume, epoch, uri: String::new() }),
+        39 if b % 2 == 1 => disks::move_replica(pool, volume, a),
         39 => {
             let replaces = volumes.get(&volume).and_then(|volume| volume.replicas.first().copied());
             Command::Volume(VolumeCommand::PlaceReplica {

@@ -3,6 +3,7 @@
 mod inventory;
 mod lost_found;
 mod membership;
+mod moves;
 mod redundancy;
 mod relatives;
 pub(crate) mod replicas;
