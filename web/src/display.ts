@@ -191,6 +191,7 @@ const TASKS: Record<string, string> = {
   "volume.export": "Export volume",
   "volume.revert": "Revert volume",
   "volume.clone": "Clone volume",
+  "volume.move": "Move replica",
   "volume.scrub": "Scrub volume",
   "snapshot.create": "Take snapshot",
   "snapshot.delete": "Delete snapshot",

@@ -249,7 +249,14 @@ describe.runIf(ADDRESS)("a pool of three hosts", () => {
     await goTo(page, "/vms/web/console");
     await expect.poll(beats, { timeout: 30_000 }).toBeGreaterThan(0);
     beatsBefore = await beats();
+    // A browser that does not trust the other hosts' certificates can't probe them.
+    await own.route("**/alive", route => route.abort());
     process.kill(victim.daemon, "SIGKILL");
+    const other = HOSTS.find(host => host !== victim);
+    expect(await own.getByRole("link", { name: `Open ${other?.name}` }).getAttribute("href")).toContain(
+      other?.url,
+    );
+    await own.unroute("**/alive");
     await own.waitForURL(url => url.origin !== new URL(victim.url).origin);
     await own.getByRole("button", { name: "Continue as admin" }).click();
     await own.getByRole("heading", RUNS).waitFor();
@@ -271,6 +278,18 @@ describe.runIf(ADDRESS)("a pool of three hosts", () => {
     await goTo(page, "/");
     await page.getByRole("heading", { name: /2 of 3 hosts/ }).waitFor();
     await page.getByText(/Down since/).waitFor();
+  });
+
+  test("shows a host's own load, and warns that a second host may not stop", async () => {
+    await goTo(page, `/hosts/${HOSTS.find(host => host !== victim)?.name}`);
+    await page
+      .getByRole("figure", { name: /Latency/ })
+      .getByText("Raft log sync")
+      .waitFor();
+    await page.getByRole("figure", { name: /Raft lag/ }).waitFor();
+    await page.getByRole("button", { name: "Drain" }).click();
+    await page.getByText("The pool would lose its quorum").waitFor();
+    await goTo(page, "/");
   });
 
   test("explains to a newcomer why a volume is degraded", async () => {

@@ -77,6 +77,12 @@ export function serveRest(router: ConnectRouter, world: World, scene: Scene): vo
           diskWrittenBytesPerS: BigInt(cpuPermille * 20_000),
           receivedBytesPerS: BigInt(cpuPermille * 7000),
           sentBytesPerS: BigInt(cpuPermille * 12_000),
+          deviceReadBytesPerS: BigInt(cpuPermille * 9000),
+          deviceWrittenBytesPerS: BigInt(cpuPermille * 60_000),
+          linkReceivedBytesPerS: BigInt(cpuPermille * 47_000),
+          linkSentBytesPerS: BigInt(cpuPermille * 52_000),
+          deviceLatencyUs: BigInt(cpuPermille * 2),
+          raftSyncUs: BigInt(cpuPermille * 5),
         };
         return { timeMs: BigInt(now - (POINTS - at) * stepMs), host: vm?.host ?? "", mean };
       });

@@ -11,7 +11,7 @@ import { useLive } from "../../live/index.ts";
 import { Command } from "../../ui/Command.tsx";
 import { Dialog } from "../../ui/Dialog.tsx";
 import { Select, TextField } from "../../ui/Form.tsx";
-import { duration, list, rate } from "../../ui/format.ts";
+import { bytes, duration, list, rate } from "../../ui/format.ts";
 import { quoted } from "../../ui/shell.ts";
 import { Text } from "../../ui/Text.tsx";
 import { Facts } from "../parts/Facts.tsx";
@@ -28,6 +28,11 @@ export function Pool() {
           ["Leader", pool.leader || "none"],
           ["Voters", list(pool.voters)],
           ["Replicas", `${pool.replicasDefault} by default`],
+          [
+            "Usable space",
+            pool.usableBytes > 0n ? `${bytes(pool.usableFreeBytes)} of ${bytes(pool.usableBytes)} free` : "",
+          ],
+          ["Disk balancing", pool.diskBalance ? "on" : "off"],
           ["CPU", `${pool.cpuOvercommit} vCPUs per logical CPU`],
           ["CPU profile", pool.cpuProfile],
           [
