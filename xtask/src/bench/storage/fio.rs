@@ -59,6 +59,7 @@ pub struct JobMetrics {
     pub p99_us: f64,
     /// 99.9th percentile of the request latency, in microseconds.
     pub p999_us: f64,
+    pub max_us: f64,
 }
 
 impl Pattern {
@@ -151,6 +152,14 @@ pub fn write_once(target: &Target, bytes: u64, written: u64) -> Result<JobMetric
     report(&mut fio, Pattern::RandomWrite)
 }
 
+/// Writes `written` bytes as 4 KiB blocks at independent random offsets.
+pub fn overwrite(target: &Target, bytes: u64, written: u64) -> Result<JobMetrics> {
+    let mut fio = command(target, Pattern::RandomWrite, bytes);
+    let seed = std::time::UNIX_EPOCH.elapsed()?.subsec_nanos();
+    fio.args(["--norandommap".to_owned(), format!("--io_size={written}"), format!("--randseed={seed}")]);
+    report(&mut fio, Pattern::RandomWrite)
+}
+
 fn report(fio: &mut Command, pattern: Pattern) -> Result<JobMetrics> {
     let output = fio.output().context("start fio")?;
     if !output.status.success() {
@@ -187,6 +196,7 @@ fn figures(report: &Value, pattern: Pattern) -> Result<JobMetrics> {
         requests: number(&of["total_ios"])?,
         p99_us: latency_us("99.000000")?,
         p999_us: latency_us("99.900000")?,
+        max_us: number(&of["clat_ns"]["max"])? / 1e3,
     })
 }
 
@@ -211,7 +221,8 @@ mod tests {
 
     #[test]
     fn the_flush_counts_in_a_flushed_write_only() {
-        let part = |us: u64| json!({"percentile": {"99.000000": us * 1000, "99.900000": us * 2000}});
+        let part =
+            |us: u64| json!({"max": 1, "percentile": {"99.000000": us * 1000, "99.900000": us * 2000}});
         let job = json!({"iops": 10.0, "bw_bytes": 40960, "total_ios": 100, "clat_ns": part(50)});
         let report = json!({"jobs": [{"write": job, "sync": {"lat_ns": part(200)}}]});
         let of = |pattern| figures(&report, pattern).unwrap();

@@ -8,7 +8,9 @@
 //! - [`servers`]: the standalone block store, for internals that a pool does not expose, and nbdkit.
 //! - [`engine`]: the store without a network.    - [`report`]: the results table.    - [`disk_idle`]: the wait between
 //!   runs.
+//! - [`aged`]: one replica on a well-filled disk, or of a large volume.
 
+mod aged;
 mod ceph;
 mod disk_idle;
 mod engine;
@@ -72,6 +74,12 @@ pub struct Options {
     /// 512 KiB)
     #[arg(long)]
     map_pages: Option<usize>,
+    /// Share of a disk of --mib that the job `aged` fills with data, in percent
+    #[arg(long, default_value_t = 70, value_parser = clap::value_parser!(u64).range(1..=94))]
+    fill: u64,
+    /// Directory with the programs of a release, which the jobs `aged` and `wide` measure too
+    #[arg(long)]
+    released: Option<PathBuf>,
     /// Runs only these jobs
     #[arg(long, value_enum)]
     only: Vec<Job>,
@@ -86,6 +94,10 @@ enum ReferenceStore {
 /// A storage benchmark, shown as a row of the results table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 enum Job {
+    /// Random overwrites of a well-filled disk, in the steady state
+    Aged,
+    /// Random writes over 100 GiB and 1 TiB, compared with 1 GiB
+    Wide,
     RandomWrite,
     /// Writes that are not aligned to block boundaries
     Unaligned,
@@ -164,6 +176,12 @@ pub fn run(options: &Options, environment: &Environment) -> Result<()> {
         let program = build::example(profile, "nbd_cluster")?;
         print(&[map_cache_misses(&program, &folder.0, options, pages)?]);
         return Ok(());
+    }
+    if wants(&Job::Aged) {
+        rows.extend(aged::steady_state(environment, options)?);
+    }
+    if wants(&Job::Wide) {
+        rows.extend(aged::wide(environment, options)?);
     }
     if Job::ON_A_VOLUME.iter().any(wants) || wants(&Job::Rebuild) {
         let start = |mib| Product::start(environment, &options.dir, mib);
@@ -340,7 +358,9 @@ impl Bench<'_> {
                 let row = Row::new("1 MiB sequential write, depth 8", "MB/s", "three raw writers ÷ 3");
                 row.of_pairs(&pairs, |one| one.bytes_per_s / 1e6, 1.0 / 3.0, Goal::AtLeast(0.45))
             }
-            Job::Restart
+            Job::Aged
+            | Job::Wide
+            | Job::Restart
             | Job::Resync
             | Job::Rebuild
             | Job::Amplification
@@ -377,7 +397,9 @@ impl Bench<'_> {
                 let row = row("1 MiB sequential write, depth 8", "MB/s");
                 row.of_pairs(&pairs, |one| one.bytes_per_s / 1e6, 1.0, Goal::AtLeast(1.5))
             }
-            Job::Restart
+            Job::Aged
+            | Job::Wide
+            | Job::Restart
             | Job::Resync
             | Job::Rebuild
             | Job::Amplification
