@@ -20,8 +20,8 @@ use std::time::UNIX_EPOCH;
 const RELEASES: [&str; 3] = ["c9ed305", "d682a4e8", "8b646838"];
 
 /// The releases whose programs only the long check runs, and the others.
-const OLDER: &[&str] = RELEASES.split_at(1).0;
-const RECENT: &[&str] = RELEASES.split_at(1).1;
+const OLDER: &[&str] = RELEASES.split_at(2).0;
+const RECENT: &[&str] = RELEASES.split_at(2).1;
 
 /// The Unix time at which the stored pools are opened: 2027-01-01, before their certificates expire.
 const OPENING_TIME: i64 = 1_798_761_600;

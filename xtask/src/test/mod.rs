@@ -132,7 +132,11 @@ static STEPS: &[Step] = &[
     .tools(&["spin"])
     .background()
     .full(),
-    Step::new("web", "lints, types, unit tests and build of the web console", web::check).full(),
+    Step::new("web", "generated code and unit tests of the web console", web::check).full(),
+    Step::new("web-build", "lints, types and build of the web console", web::check_build)
+        .needs(&["web"])
+        .background()
+        .full(),
     Step::new("packages", "installs, upgrades and removes the packages", || package::in_short(&programs()))
         .needs(PROGRAMS)
         .tools(&[NETWORK_TOOLS])

@@ -44,20 +44,20 @@ pub fn run() -> Result<()> {
     let web = workspace_dir().join("web");
     node::prepare(&web)?;
     generate(&web.join(GENERATED))?;
+    script(&web, "unit")?;
     check_and_build(&web, &web.join("dist"))
 }
 
-/// Checks that the committed `web/dist` matches the current sources.
+/// Checks that the committed hash and generated code match the current sources, and runs the unit tests.
 pub fn check() -> Result<()> {
     let web = workspace_dir().join("web");
-    let dist = web.join("dist");
-    let known = fs::read_to_string(dist.join(HASH_FILE)).unwrap_or_default();
+    let known = fs::read_to_string(web.join("dist").join(HASH_FILE)).unwrap_or_default();
     ensure!(
         known.trim() == sources::hash(&web)?,
         "web/dist is out of date: run `cargo xtask web` and commit the changes"
     );
     if node::require().is_err() {
-        skip::record("lints, unit tests and build of the web console", skip::Need::Program("node"));
+        skip::record("unit tests of the web console", skip::Need::Program("node"));
         return Ok(());
     }
     node::prepare(&web)?;
@@ -65,8 +65,23 @@ pub fn check() -> Result<()> {
     generate(&again)?;
     compare(&web.join(GENERATED), &again)?;
     fs::remove_dir_all(&again)?;
-    check_and_build(&web, &again)?;
-    compare(&dist, &again)
+    script(&web, "unit")
+}
+
+/// Lints and builds the console, and compares the result with `web/dist`. Nothing here has a timeout, so it may run at
+/// idle priority.
+pub fn check_build() -> Result<()> {
+    if node::require().is_err() {
+        skip::record("lints and build of the web console", skip::Need::Program("node"));
+        return Ok(());
+    }
+    let (web, again) = (workspace_dir().join("web"), tempfile::tempdir_in(target_root())?);
+    check_and_build(&web, again.path())?;
+    compare(&web.join("dist"), again.path())
+}
+
+fn script(web: &Path, name: &str) -> Result<()> {
+    build::run(&mut node::npm(web, &["run", "--silent", name]))
 }
 
 /// Fails unless a committed directory equals the one that was just built.
@@ -94,9 +109,8 @@ fn generate(folder: &Path) -> Result<()> {
 }
 
 fn check_and_build(web: &Path, dist: &Path) -> Result<()> {
-    for step in ["lint", "types", "unit"] {
-        build::run(&mut node::npm(web, &["run", "--silent", step]))?;
-    }
+    script(web, "lint")?;
+    script(web, "types")?;
     let mut vite = node::npm(web, &["run", "--silent", "build", "--", "--outDir"]);
     build::run(vite.arg(dist))?;
     fs::write(dist.join(notices::FILE), notices::of(web)?)?;
