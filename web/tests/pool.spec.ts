@@ -284,7 +284,7 @@ describe.runIf(ADDRESS)("a pool of three hosts", () => {
     await goTo(page, `/hosts/${HOSTS.find(host => host !== victim)?.name}`);
     await page
       .getByRole("figure", { name: /Latency/ })
-      .getByText("Raft log sync")
+      .getByText(/^Raft log sync: \d/)
       .waitFor();
     await page.getByRole("figure", { name: /Raft lag/ }).waitFor();
     await page.getByRole("button", { name: "Drain" }).click();
