@@ -19,6 +19,19 @@ fn running(format: &str, size: &str, script: &str) -> Guest {
     Guest::new(&format!("mkdir m; truncate -s {size} raw; {format}; cd m; {script}\ncp ../raw ../disk0"))
 }
 
+/// Returns a btrfs disk whose last change is only in its fsync log. A `sync` of any program on this machine commits the
+/// log before it is copied; the disk is then made again.
+fn btrfs_with_log() -> Guest {
+    const LOG_ROOT_OFFSET: u64 = 0x1_0060;
+    let has_log = |guest: &Guest| {
+        let mut address = [0; 8];
+        File::open(guest.path("disk0")).unwrap().read_exact_at(&mut address, LOG_ROOT_OFFSET).unwrap();
+        address != [0; 8]
+    };
+    let make = |_| running(BTRFS, "128M", "echo old > file; sync -f .; echo new >> file; sync file");
+    (0..50).map(make).find(has_log).expect("btrfs keeps no fsync log")
+}
+
 #[test]
 fn trees_are_read_as_the_kernel_wrote_them() {
     let script = r#"mkdir -p t/many t/empty; cd t; seq 200000 > text; chmod 640 text; touch many/{1..600}
@@ -53,7 +66,7 @@ fn the_last_fsync_is_replayed_or_named_as_missing() {
     for format in [EXT4, XFS] {
         assert_eq!(running(format, "128M", script).text("/file"), "newer");
     }
-    let guest = running(BTRFS, "128M", "echo old > file; sync -f .; echo new >> file; sync file");
+    let guest = btrfs_with_log();
     assert!(guest.ask("get /file").unwrap()["/dev/vda"].0.problem.contains("may be missing"));
     guest.refuses("get /absent", "may be missing");
 

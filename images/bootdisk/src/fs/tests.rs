@@ -24,8 +24,8 @@ const FILL: &str = "mkdir -p boot/grub2 many; head -c 3000000 /dev/urandom > boo
                     yes 'compressible text' | head -c 5000000 > boot/initramfs-1\n\
                     for i in $(seq 1500); do echo $i > many/file-with-a-long-name-$i; done\n\
                     ln -s vmlinuz-1 boot/vmlinuz; ln -s /boot/../boot/grub2 boot/grub; ln -s loop loop\n\
-                    head -c 1024 /dev/zero | tr '\\0' '#' > boot/grub2/grubenv; echo old > gone; sync; rm gone\n\
-                    sha256sum boot/vmlinuz-1 boot/initramfs-1 | cut -c1-64 > boot/sums; sync\n";
+                    head -c 1024 /dev/zero | tr '\\0' '#' > boot/grub2/grubenv; echo old > gone; sync -f .; rm gone\n\
+                    sha256sum boot/vmlinuz-1 boot/initramfs-1 | cut -c1-64 > boot/sums; sync -f .\n";
 
 /// Checks that the reader returns the same content that Linux wrote.
 fn check(system: &dyn FileSystem, root: &str, name: &str) {
@@ -110,7 +110,7 @@ fn btrfs_reads_as_linux_has_it_with_subvolumes_and_compression() {
         let script = format!(
             "btrfs -q subvolume create @ >/dev/null; mkdir @/.snapshots @/.snapshots/1\n\
              btrfs -q subvolume create @/.snapshots/1/snapshot >/dev/null; cd @/.snapshots/1/snapshot\n{FILL}\
-             btrfs subvolume set-default .; sync"
+             btrfs subvolume set-default .; sync -f ."
         );
         let cut = crash(image.path(), &format!("-o loop{mount}"), &script);
         for image in [image.path(), cut.path()] {
@@ -168,7 +168,7 @@ fn spoil(seeds: std::ops::Range<u64>) {
     let root = (0..60)
         .fold(root, |root, index| root.file(&format!("boot/kernel-{index}"), &"kernel".repeat(index * 50)));
     let script = "mkdir -p boot/grub etc; head -c 1024 /dev/zero > boot/grub/grubenv; echo x > etc/fstab\n\
-                  for i in $(seq 60); do yes kernel | head -c $((i*300)) > boot/kernel-$i; done; sync";
+                  for i in $(seq 60); do yes kernel | head -c $((i*300)) > boot/kernel-$i; done; sync -f .";
     let bare = |mib, command: &[&str]| Root::new().make(mib, command);
     let xfs = bare(32, &["mkfs.xfs", "-q", "-f"]);
     let list = prototype(&root);
@@ -180,7 +180,7 @@ fn spoil(seeds: std::ops::Range<u64>) {
     let dirty_ext4 = crash(
         ext4.path(),
         "-t ext4 -o loop,data=journal",
-        "mkdir new; for i in $(seq 50); do echo $i > new/$i; done; sync",
+        "mkdir new; for i in $(seq 50); do echo $i > new/$i; done; sync -f .",
     );
     let kinds: [(&str, &Path, usize, Option<Repair>); 6] = [
         ("ext4", ext4.path(), 4096, None),

@@ -180,7 +180,7 @@ fn a_block_that_was_revoked_does_not_come_back() {
 fn after_a_power_cut_everything_is_there_that_was_synced() {
     let script = "mkdir new; for i in $(seq 300); do echo $i > new/file-with-a-long-name-$i; done\n\
                   head -c 3000000 /dev/urandom > boot/vmlinuz-2; rm boot/vmlinuz-1; ln -s vmlinuz-2 boot/vmlinuz\n\
-                  sync; sha256sum boot/vmlinuz-2 | cut -c1-64 > boot/sum; sync boot/sum";
+                  sync -f .; sha256sum boot/vmlinuz-2 | cut -c1-64 > boot/sum; sync boot/sum";
     let modes = ["data=ordered", "data=journal", "journal_checksum", "journal_async_commit,data=writeback"];
     for (name, features) in MADE.iter().filter(|(name, _)| !matches!(*name, "ext2" | "what doesn't matter")) {
         for mode in modes {
