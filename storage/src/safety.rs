@@ -99,6 +99,8 @@ pub enum Rule {
     CompactionKeepsDeltas,
     /// A layer whose journal can't be read in full is not used.
     JournalIsWhole,
+    /// A layer's range of writes includes those that are merged into it.
+    RangeFollowsMerge,
     /// Garbage collection starts before a disk runs out of space, and speeds up until it frees what the writes take.
     CollectionKeepsPace,
     /// A divergent tail is also voided in the layer into which the top layer is being merged.

@@ -1,6 +1,7 @@
 //! The bounded cache of map pages that all trees share, with dirty tracking and live-block accounting.
 
 use super::hash::QuickHash;
+use super::held::Held;
 use super::journal::Journals;
 use super::page::{BlockAddress, Child, PAGE_BYTES, Page, PageError};
 use crate::keys::{PageKey, TreeId};
@@ -115,8 +116,7 @@ pub struct Maps {
     emptied: BTreeSet<SegmentId>,
     /// How many of the blocks counted in `live` are pages of merged maps.
     live_merged: LiveCounts,
-    /// Number of data blocks that each map tree references.
-    held: BTreeMap<TreeId, u64>,
+    pub held: Held,
     pages_max: usize,
 }
 
@@ -167,37 +167,18 @@ impl Maps {
     /// Returns the number of data blocks in all trees.
     #[must_use]
     pub fn held_total(&self) -> u64 {
-        self.held.values().sum()
+        self.held.total()
     }
 
     /// Returns the number of data blocks that the block map of layer `tree` refers to.
     #[must_use]
     pub fn held(&self, tree: TreeId) -> u64 {
-        self.held.get(&tree).copied().unwrap_or(0)
-    }
-
-    /// Restores a tree's count of data blocks from a checkpoint.
-    pub fn restore_held(&mut self, tree: TreeId, blocks: u64) {
-        self.held.insert(tree, blocks);
+        self.held.of(tree).0
     }
 
     /// Updates a block map tree's count of data blocks after one of its entries changed from `old` to `new`.
     pub(super) fn count_held(&mut self, tree: TreeId, old: Option<BlockAddress>, new: Option<BlockAddress>) {
-        self.count_held_blocks(tree, old.is_some().into(), new.is_some().into());
-    }
-
-    /// Updates a tree's count of data blocks after `old` blocks were removed and `new` blocks added.
-    pub(super) fn count_held_blocks(&mut self, tree: TreeId, old: u64, new: u64) {
-        if old == new {
-            return;
-        }
-        let count = self.held.entry(tree).or_default();
-        // The count is an upper bound: an unreadable map page can leave it too high, but never too low.
-        *count = (*count + new).saturating_sub(old);
-    }
-
-    pub(super) fn forget_held(&mut self, tree: TreeId) {
-        self.held.remove(&tree);
+        self.held.count(tree, old.is_some().into(), new.is_some().into());
     }
 
     /// Returns the root of each block map tree, as last written by a checkpoint.

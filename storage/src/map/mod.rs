@@ -19,6 +19,7 @@
 mod cache;
 mod deltas;
 mod hash;
+mod held;
 mod journal;
 mod journaling;
 mod list_slice;
@@ -35,6 +36,7 @@ mod tests;
 pub use crate::keys::{BlockVersion, PageKey, TreeId};
 pub use cache::{InMemory, LiveCounts, MapError, Maps, MissingPage, PageReader, Root};
 pub use hash::QuickHash;
+pub use held::{Held, WriteRange};
 pub use journal::DELTA_BYTES_MAX;
 pub use list_slice::ListSlice;
 pub use merged::{LeavesToIndex, MARKS_MAX, MergedLookup};

@@ -484,7 +484,7 @@ proptest! {
                     disk.checkpoint(&mut maps);
                     let (held, journal, live) = (maps.held(TREE), maps.journal_pages().next(), maps.live().clone());
                     maps = Maps::new(maps.roots().clone(), maps.live().clone(), pages_max);
-                    maps.restore_held(TREE, held);
+                    maps.held.count(TREE, 0, held);
                     maps.enable_journals(delta_bytes);
                     journal.into_iter().for_each(|(tree, pages)| maps.read_journal(&disk, tree, pages).unwrap());
                     prop_assert_eq!(maps.recount(&disk), []);

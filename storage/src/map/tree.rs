@@ -1,6 +1,7 @@
 //! Map lookups and updates for single blocks and runs of blocks.
 
 use super::cache::{MapError, Maps, PageReader};
+use super::held::WriteRange;
 use super::page::{BlockAddress, Content, Entry, LEAF_BLOCKS, Page};
 use crate::keys::{BlockVersion, PageKey, TreeId};
 use crate::log::SegmentId;
@@ -75,6 +76,7 @@ impl Maps {
         version: BlockVersion,
         content: Option<&[(BlockAddress, u64)]>,
     ) -> Result<u64, MapError> {
+        self.held.widen(tree, content.map(|_| WriteRange::of(version.sequence)));
         let mut put = 0;
         let mut block = blocks.start;
         while block < blocks.end {
@@ -139,7 +141,7 @@ impl Maps {
     fn count(&mut self, tree: TreeId, places: &RunDelta) {
         places.new.iter().for_each(|(segment, blocks)| self.hold_blocks(*segment, *blocks));
         places.old.iter().for_each(|(segment, blocks)| self.release_blocks(*segment, *blocks));
-        self.count_held_blocks(tree, total(&places.old), total(&places.new));
+        self.held.count(tree, total(&places.old), total(&places.new));
     }
 
     /// Points a block's entry to the address `to`, if `is_same` accepts the entry. Returns whether the entry was

@@ -213,6 +213,7 @@ impl Maps {
         into: TreeId,
         leaves: usize,
     ) -> Result<bool, MapError> {
+        self.held.widen(into, self.held.of(tree).1.filter(|_| Rule::RangeFollowsMerge.holds()));
         for _ in 0..leaves {
             let Some(leaf) = self.next_leaf(reader, tree, 0, Sequence(0))? else {
                 if self.drop_journal_page(reader, tree, u64::MAX)? {
@@ -316,7 +317,7 @@ impl Maps {
     pub fn drop_root(&mut self, tree: TreeId) -> bool {
         self.journals.remove(tree);
         self.drop_tree(tree);
-        self.forget_held(tree);
+        self.held.forget(tree);
         self.roots.remove(&tree);
         true
     }

@@ -14,7 +14,7 @@ use super::recent::{RecentWrite, WritePayload};
 use super::state::{PassProgress, Replica};
 use super::volume::{Snapshot, Volume};
 use crate::log::{Location, LogEnd, SegmentId};
-use crate::map::{BlockAddress, Maps, TreeId};
+use crate::map::{BlockAddress, Maps, TreeId, WriteRange};
 use crate::types::{Tail, VolumeOp};
 use serde::{Deserialize, Serialize};
 use std::io;
@@ -53,8 +53,9 @@ pub struct Checkpoints {
     files: Box<dyn SmallFiles>,
 }
 
+/// A copy of the catalog, which is encoded without its lock.
 #[derive(Serialize, Deserialize)]
-struct DiskCheckpoint {
+pub struct DiskCheckpoint {
     segment: Option<u64>,
     offset: u64,
     lsn: u64,
@@ -75,6 +76,8 @@ struct Extension {
     /// The page numbers of each layer's journal.
     journals: Vec<(TreeId, Range<u64>)>,
     resyncs: Vec<(VolumeId, PassProgress)>,
+    /// One for each layer, in the same order.
+    ranges: Vec<Option<WriteRange>>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -115,16 +118,6 @@ enum DiskWhat {
     Data { segment: u64, offset: u32, checksums: Vec<u64> },
     Zeros,
     Op(VolumeOp),
-}
-
-/// A serialised checkpoint.
-pub struct EncodedCheckpoint(Vec<u8>);
-
-impl EncodedCheckpoint {
-    /// Serialises a catalog that reflects all records of the log up to `end`.
-    pub fn of(end: LogEnd, next_segment: u64, catalog: &Catalog) -> Self {
-        Self(encode(&DiskCheckpoint::of(end, next_segment, catalog)))
-    }
 }
 
 /// A decoded checkpoint.
@@ -171,8 +164,9 @@ impl Checkpoints {
     ///
     /// # Errors
     /// Fails on an I/O error; the previous checkpoint then remains valid.
-    pub fn save(&self, checkpoint: &EncodedCheckpoint) -> io::Result<()> {
-        NAMES.iter().try_for_each(|name| self.files.replace(name, "checkpoint.tmp", &checkpoint.0))
+    pub fn save(&self, checkpoint: &DiskCheckpoint) -> io::Result<()> {
+        let bytes = encode(checkpoint);
+        NAMES.iter().try_for_each(|name| self.files.replace(name, "checkpoint.tmp", &bytes))
     }
 }
 
@@ -204,7 +198,8 @@ fn decode(bytes: &[u8]) -> Option<DiskCheckpoint> {
 }
 
 impl DiskCheckpoint {
-    fn of(end: LogEnd, next_segment: u64, catalog: &Catalog) -> Self {
+    /// Copies a catalog that reflects all records of the log up to `end`.
+    pub fn of(end: LogEnd, next_segment: u64, catalog: &Catalog) -> Self {
         let roots = catalog.maps.roots();
         let layer = |(tree, layer): (TreeId, Layer)| DiskLayer {
             tree: tree.0,
@@ -229,6 +224,7 @@ impl DiskCheckpoint {
             layers: catalog.layers.iter().map(layer).collect(),
             volumes: catalog.volumes.iter().map(|(id, volume)| DiskVolume::of(*id, volume)).collect(),
             extension: catalog.is_upgraded.then(|| Extension {
+                ranges: catalog.layers.iter().map(|(tree, _)| catalog.maps.held.of(tree).1).collect(),
                 journals: catalog.maps.journal_pages().collect(),
                 resyncs: catalog
                     .volumes
@@ -262,7 +258,6 @@ impl DiskCheckpoint {
             is_restructured: true,
             ..Catalog::default()
         };
-        held.into_iter().for_each(|(tree, blocks)| catalog.maps.restore_held(tree, blocks));
         for volume in self.volumes {
             let id = VolumeId(volume.volume);
             let volume = volume.into_volume(&mut catalog);
@@ -277,7 +272,12 @@ impl DiskCheckpoint {
         if self.extension.is_some() {
             catalog.upgrade();
         }
-        let Extension { journals, resyncs } = self.extension.unwrap_or_default();
+        let Extension { journals, resyncs, ranges } = self.extension.unwrap_or_default();
+        let ranges = ranges.into_iter().chain(std::iter::repeat(Some(WriteRange::UNKNOWN)));
+        for ((tree, blocks), range) in held.into_iter().zip(ranges) {
+            catalog.maps.held.count(tree, 0, blocks);
+            catalog.maps.held.widen(tree, range);
+        }
         for (id, progress) in resyncs {
             catalog.volume(id).replica.progress = Some(progress);
         }

@@ -94,10 +94,7 @@ impl Catalog {
     }
 
     fn invalidate_dependents(&mut self, tree: TreeId) {
-        let mut volumes: Vec<_> =
-            self.volumes.keys().copied().filter(|id| self.depends_on(*id, tree)).collect();
-        volumes.sort_unstable();
-        for volume in volumes {
+        for volume in self.dependents(vec![tree]) {
             lose_map(self, volume);
         }
     }

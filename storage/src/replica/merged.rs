@@ -190,12 +190,18 @@ impl MergedMaps {
         }
     }
 
-    /// Finds a merged map to which the layer `next` can be added: one whose top layer is `below`, or an empty one to
-    /// which `next` is already being added.
-    pub fn to_extend(&self, below: Option<TreeId>, next: TreeId) -> Option<TreeId> {
-        let fits = |merged: &MergedMap| match merged.layers.last() {
-            Some((last, _)) => Some(*last) == below && merged.has_free_mark(),
-            None => merged.adding.is_some_and(|adding| adding.layer == next),
+    /// Finds a merged map whose top layer is `layer`, and that can take another.
+    pub fn ending_at(&self, layer: TreeId) -> Option<TreeId> {
+        let fits = |merged: &MergedMap| {
+            merged.layers.last().is_some_and(|last| last.0 == layer) && merged.has_free_mark()
+        };
+        self.of_layer.get(&layer)?.iter().map(|(map, _)| *map).filter(|map| fits(&self.maps[map])).max()
+    }
+
+    /// Finds an empty merged map to which `layer` is being added.
+    pub fn beginning_with(&self, layer: TreeId) -> Option<TreeId> {
+        let fits = |merged: &MergedMap| {
+            merged.layers.is_empty() && merged.adding.is_some_and(|it| it.layer == layer)
         };
         self.maps.iter().rev().find(|(_, merged)| fits(merged)).map(|(map, _)| *map)
     }

@@ -119,8 +119,8 @@ impl Catalog {
     /// Returns the next background task that extends or releases a merged map, if any. These tasks run only when no
     /// other work on block map layers is due.
     pub fn next_merged_work(&self) -> Option<LayerWork> {
-        let wanted = self.volumes.iter().filter_map(|(id, volume)| Some((*id, self.to_add(volume)?)));
-        if let Some((_, (layer, map))) = wanted.min_by_key(|(id, _)| *id) {
+        let mut volumes = self.layers.by_volume().filter_map(|(id, _)| self.volumes.get(&id));
+        if let Some((layer, map)) = volumes.find_map(|volume| self.to_add(volume)) {
             return Some(LayerWork::Add { layer, map: map.unwrap_or(self.merged.fresh()) });
         }
         let useless = self.merged.maps.iter().find(|(_, merged)| merged.layers.len() < 2);
@@ -151,8 +151,10 @@ impl Catalog {
             self.next_from_below(volume)?
         } else {
             let lowest = *single.last()?;
-            let map = self.merged.to_extend(lies_on, lowest);
-            (map.is_some() || single.len() >= LAYERS_MIN).then_some((lowest, map))?
+            match lies_on.and_then(|below| self.merged.ending_at(below)) {
+                None if single.len() < LAYERS_MIN => return None,
+                map => (lowest, map.or_else(|| self.merged.beginning_with(lowest))),
+            }
         };
         (!self.merged.damaged.contains(&next.0)).then_some(next)
     }
@@ -170,7 +172,7 @@ impl Catalog {
         let ends = self.merged.maps.iter().filter_map(|(map, merged)| Some((end_of(merged)?, *map)));
         match ends.min() {
             Some((end, map)) => Some((*chain.get(end.checked_sub(1)?)?, Some(map))),
-            None => Some((lowest, self.merged.to_extend(None, lowest))),
+            None => Some((lowest, self.merged.beginning_with(lowest))),
         }
     }
 

@@ -17,7 +17,7 @@
 //! [`clone::shadowed`] frees overwritten blocks of deleted origins, and [`clone::entangled`] invalidates layers that
 //! release 0.1 mixed up.
 //!
-//! Space: [`gc`] and [`upkeep`] reclaim it, with their state in [`upkeep_state`]; [`space`] and [`headroom`] handle
+//! Space: [`gc`], [`layer_work`] and [`upkeep`] reclaim it, with their state in [`upkeep_state`]; [`space`] and [`headroom`] handle
 //! full disks; [`usage`] accounts for each volume. [`inventory`] describes a replica to an operator.
 
 mod admission;
@@ -32,6 +32,7 @@ mod gc;
 mod headroom;
 mod inventory;
 mod journals;
+mod layer_work;
 mod layers;
 mod live;
 mod merged;

@@ -148,7 +148,7 @@ impl Catalog {
                 | RecordKind::CopyZero => {
                     self.volumes.get(&record.volume).map(|volume| volume.top).into_iter().collect()
                 }
-                RecordKind::Moved { .. } => self.layers.of(record.volume),
+                RecordKind::Moved { .. } => self.layers_with(record),
                 _ => continue,
             };
             if let RecordKind::Copy { .. } | RecordKind::CopyZero = &record.kind {
@@ -158,6 +158,17 @@ impl Catalog {
                 missed.extend(self.missed_by_discard(record));
             }
             for tree in trees {
+                missed.extend(self.missed_in(tree, record.first, record.count));
+            }
+        }
+        missed
+    }
+
+    /// Returns the uncached pages that show whether the blocks of `records` are still live.
+    pub(super) fn missed_by_collection(&mut self, records: &[Record]) -> Vec<MissingPage> {
+        let mut missed = Vec::new();
+        for record in records.iter().filter(|record| !record.kind.checksums().is_empty()) {
+            for tree in self.layers_with(record) {
                 missed.extend(self.missed_in(tree, record.first, record.count));
             }
         }

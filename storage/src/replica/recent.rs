@@ -2,7 +2,7 @@
 //! longest tail.
 //!
 //! Members of the in-sync set differ by at most the writes that an owner had in flight, so one write window's worth is
-//! kept.
+//! kept. A store with many volumes keeps less; a member that lacks more is then resynced instead.
 
 use super::live::LiveSegments;
 use crate::limits::{WINDOW_BYTES, write_cost};
@@ -12,6 +12,9 @@ use crate::types::{Tail, VolumeOp};
 use std::collections::VecDeque;
 use types::limits::BLOCK_BYTES;
 use types::{BlockIndex, Sequence};
+
+/// Number of recent writes that a store's volumes share: full windows of small writes for 32 volumes. Each is in every checkpoint.
+const STORE_WRITES_MAX: usize = 32 * WINDOW_BYTES / BLOCK_BYTES;
 
 /// The payload of a recent write or other operation on a volume.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -69,7 +72,12 @@ impl RecentWrites {
         live.retain_blocks(write.segment, write.blocks());
         self.cost += write.cost();
         self.writes.push_back(write);
-        while self.cost > WINDOW_BYTES {
+        self.keep_share(1, live);
+    }
+
+    /// Drops the oldest writes beyond the window, and beyond the share of one of a store's `volumes`.
+    pub fn keep_share(&mut self, volumes: usize, live: &mut LiveSegments) {
+        while self.cost > WINDOW_BYTES || self.writes.len() * volumes > STORE_WRITES_MAX {
             let Some(oldest) = self.writes.pop_front() else { return };
             self.cost -= oldest.cost();
             live.release_blocks(oldest.segment, oldest.blocks());

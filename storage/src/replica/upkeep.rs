@@ -1,14 +1,14 @@
-//! Background work of the block store's engine: writing checkpoints, and releasing and merging layers.
+//! Background work of the block store's engine: its order, and the writing of checkpoints.
 
 use super::catalog::Catalog;
-use super::checkpoint::EncodedCheckpoint;
+use super::checkpoint::DiskCheckpoint;
 use super::engine::Engine;
 use super::layers::LayerWork;
 use super::upkeep_state::UpkeepBudget;
 use crate::log::disk::freeze_buffer;
 use crate::log::{LogError, Record, RecordKind, SegmentId, Survives, WriteClass, block_checksum};
-use crate::map::{BlockAddress, CHECKPOINT_PAGES_MAX, MapError, PageReader, PageWriteback, TreeId};
-use std::collections::{BTreeMap, BTreeSet};
+use crate::map::{BlockAddress, CHECKPOINT_PAGES_MAX, PageWriteback, TreeId};
+use std::collections::BTreeSet;
 use types::limits::BLOCK_BYTES;
 use types::{BlockIndex, Epoch, Sequence, VolumeId};
 
@@ -65,25 +65,6 @@ impl<T> Engine<T> {
         self.advance_checkpoint(should_scan)?;
         self.remove_some(share);
         if self.log.unsynced_bytes() >= UNSYNCED_BYTES_MAX { self.sync() } else { Ok(()) }
-    }
-
-    /// Does one step of background layer maintenance, first prefetching its map pages without the catalog lock.
-    fn tidy_layers(&mut self, leaves: usize) {
-        let ahead = self.reader.change(|catalog| {
-            catalog.replan();
-            catalog.work.zip(catalog.prefetch_plan())
-        });
-        if let Some((work, PrefetchPlan { tree, from, beside })) = ahead
-            && !self.must_wait(work)
-        {
-            let is_release = matches!(work, LayerWork::Release(_) | LayerWork::ReleaseMerged(_));
-            // Prefetch the map's leaf pages, unless the map is being freed and has no data blocks: its leaves are then
-            // never read.
-            if !is_release || self.reader.look(|catalog| catalog.maps.held(tree)) > 0 {
-                self.reader.prefetch_leaves(tree, from, leaves, &beside);
-            }
-            self.reader.change(|catalog| catalog.tidy_layers(self.reader.pages(), leaves));
-        }
     }
 
     /// Starts or continues an incremental checkpoint. Each commit writes only some dirty map pages, so that writers
@@ -177,13 +158,17 @@ impl<T> Engine<T> {
         }
         self.admission.lacks_checkpoint = false;
         self.sync()?;
+        self.reader.change(|Catalog { volumes, recent_segments, .. }| {
+            let count = volumes.len();
+            volumes.values_mut().for_each(|volume| volume.recent.keep_share(count, recent_segments));
+        });
         self.account_segments();
         let (end, next_segment) = (self.log.end(), self.log.next_segment());
-        // List the dead segments and encode the checkpoint under one lock. Segments that a reader releases afterwards
+        // List the dead segments and copy the catalog under one lock. Segments that a reader releases afterwards
         // may still be needed by this checkpoint.
         let (checkpoint, dead) = self.reader.look(|catalog| {
             let dead = end.segment.map(|segment| self.dead_before(catalog, segment));
-            (EncodedCheckpoint::of(end, next_segment, catalog), dead)
+            (DiskCheckpoint::of(end, next_segment, catalog), dead)
         });
         if let Err(error) = self.with_reserve(|| self.checkpoints.save(&checkpoint)) {
             // Only log a failed save: the previous checkpoint remains valid, and all segments that it needs still
@@ -278,156 +263,5 @@ impl<T> Engine<T> {
     #[must_use]
     pub fn segments(&self) -> &BTreeSet<SegmentId> {
         &self.segments
-    }
-}
-
-/// The block map leaves to prefetch for the next step of a layer merge or other background work on layers.
-struct PrefetchPlan {
-    tree: TreeId,
-    from: u64,
-    /// Block maps other than `tree` whose leaves for the same block range must also be prefetched.
-    beside: Vec<TreeId>,
-}
-
-impl Catalog {
-    /// Recomputes the background maintenance work on layers if the layer graph has changed.
-    fn replan(&mut self) {
-        if std::mem::take(&mut self.is_restructured) {
-            self.plan_work();
-        }
-    }
-
-    /// Returns the map leaves needed by the next step of background work on layers, or `None` if no work is pending.
-    fn prefetch_plan(&self) -> Option<PrefetchPlan> {
-        let (tree, from, beside) = match self.work? {
-            LayerWork::Release(tree) | LayerWork::ReleaseMerged(tree) => (tree, 0, Vec::new()),
-            LayerWork::Merge { tree, into } => (tree, 0, vec![into]),
-            LayerWork::Compare { above, layers, from } => {
-                let below = self.layers.chain(above).skip(1).take(layers);
-                (above, from, below.map(|(tree, _)| tree).collect())
-            }
-            LayerWork::Add { layer, map } => {
-                let adding = self.merged.maps.get(&map).and_then(|merged| merged.adding);
-                let from = adding.filter(|adding| adding.layer == layer).map_or(0, |adding| adding.from);
-                (layer, from, vec![map])
-            }
-        };
-        Some(PrefetchPlan { tree, from, beside })
-    }
-
-    /// Performs one step of the pending background work on layers, such as a merge, covering up to `leaves` map leaves.
-    fn tidy_layers(&mut self, pages: &dyn PageReader, leaves: usize) {
-        // Update the plan of layer work first: a reader may have invalidated a replica since the plan was made.
-        self.replan();
-        let done = match self.work {
-            None => return,
-            Some(LayerWork::Release(tree)) => {
-                let done = self.maps.release_some(pages, tree, leaves);
-                if done {
-                    self.layers.remove(tree);
-                    self.compared.remove(&tree);
-                    self.without_voids.remove(&tree);
-                    self.unmergeable.remove(&tree);
-                }
-                done
-            }
-            Some(LayerWork::Merge { tree, into }) => match self.maps.merge_some(pages, tree, into, leaves) {
-                Ok(done) => {
-                    if done {
-                        self.finish_merge(tree, into);
-                    }
-                    done
-                }
-                Err(error) => {
-                    self.abandon_merge(tree, &error);
-                    true
-                }
-            },
-            Some(LayerWork::Compare { above, layers, from }) => {
-                let left = self.compare_layers(pages, (above, layers), from, leaves);
-                self.work = left;
-                left.is_none()
-            }
-            Some(LayerWork::Add { layer, map }) => self.add_to_merged(pages, layer, map, leaves),
-            Some(LayerWork::ReleaseMerged(map)) => self.release_merged(pages, map, leaves),
-        };
-        if done {
-            self.plan_work();
-        }
-    }
-
-    /// Abandons the merge of a layer whose block map has a corrupt page. The layer is kept while clones depend on it.
-    fn abandon_merge(&mut self, tree: TreeId, error: &MapError) {
-        self.unmergeable.insert(tree);
-        let owner = self.layers.get(tree).map(|layer| layer.volume);
-        match owner.filter(|volume| self.depends_on(*volume, tree)) {
-            Some(volume) => {
-                tracing::error!(%error, %volume, "a layer can't be merged; its replica needs a full resync");
-                self.invalidate(volume);
-            }
-            None => {
-                tracing::warn!(%error, "a layer that clones share can't be merged; scrub the clones to repair it")
-            }
-        }
-    }
-
-    fn plan_work(&mut self) {
-        self.work = self.next_work().or_else(|| self.next_merged_work());
-        match self.work {
-            Some(LayerWork::Release(tree)) => self.merged.leave(tree),
-            Some(LayerWork::Merge { tree, into }) => {
-                self.merged.merge(tree, into);
-                if !self.without_voids.contains(&tree) {
-                    self.without_voids.remove(&into);
-                }
-            }
-            Some(LayerWork::Compare { .. } | LayerWork::Add { .. } | LayerWork::ReleaseMerged(_)) | None => {}
-        }
-    }
-
-    fn next_work(&self) -> Option<LayerWork> {
-        let mut above: BTreeMap<TreeId, Vec<TreeId>> = BTreeMap::new();
-        for (tree, layer) in self.layers.iter() {
-            if let Some(parent) = layer.parent {
-                above.entry(parent).or_default().push(tree);
-            }
-        }
-        let mut named = BTreeSet::new();
-        for volume in self.volumes.values() {
-            named.insert(volume.top);
-            named.extend(volume.snapshots.values().map(|snapshot| snapshot.tree));
-        }
-        let unnamed = || self.layers.iter().filter(|(tree, _)| !named.contains(tree));
-        let unneeded = unnamed().find(|(tree, _)| !above.contains_key(tree));
-        if let Some((tree, _)) = unneeded {
-            return Some(LayerWork::Release(tree));
-        }
-        let to_merge = unnamed().find_map(|(tree, layer)| match above.get(&tree).map(Vec::as_slice) {
-            Some([only]) if self.unmergeable.contains(only) => None,
-            // Layers of different volumes can't be merged, because the volume id is part of each block's checksum.
-            Some([only]) if self.layers.get(*only).is_some_and(|above| above.volume == layer.volume) => {
-                Some(LayerWork::Merge { tree: *only, into: tree })
-            }
-            _ => None,
-        });
-        to_merge.or_else(|| self.next_shadowed(&above, &named))
-    }
-
-    /// Redirects all references from a fully merged layer to its parent `into`, and removes the layer.
-    fn finish_merge(&mut self, tree: TreeId, into: TreeId) {
-        for volume in self.volumes.values_mut() {
-            if volume.top == tree {
-                volume.top = into;
-            }
-            volume.snapshots.values_mut().filter(|snapshot| snapshot.tree == tree).for_each(|snapshot| {
-                snapshot.tree = into;
-            });
-        }
-        self.merged.merged(tree, into);
-        // Layer `into` now holds more blocks, so forget the earlier searches for shadowed blocks in both layers.
-        self.compared.remove(&tree);
-        self.compared.remove(&into);
-        self.without_voids.remove(&tree);
-        self.layers.merged(tree, into);
     }
 }

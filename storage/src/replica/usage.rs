@@ -6,11 +6,13 @@
 
 use super::catalog::Catalog;
 use super::read::reader::Reader;
-use crate::map::TreeId;
+use crate::map::{QuickHash, TreeId};
 use std::collections::{BTreeMap, HashSet};
 use std::io;
 use types::VolumeId;
 use types::limits::BLOCK_BYTES;
+
+type Counted = HashSet<TreeId, QuickHash>;
 
 /// Space usage of the store's disk, in bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -35,7 +37,25 @@ impl Reader {
     /// Returns the bytes of data stored for each volume and its snapshots.
     #[must_use]
     pub fn used_bytes(&self) -> BTreeMap<VolumeId, u64> {
-        let used = self.look(Catalog::used_blocks);
+        let mut used: BTreeMap<VolumeId, u64> = self.volumes().into_iter().map(|id| (id, 0)).collect();
+        let (mut counted, mut inherited) = (Counted::default(), Vec::new());
+        // The lock is taken for each volume, so that reads don't wait for all layers of the disk.
+        for (id, blocks) in &mut used {
+            *blocks =
+                self.change_after_yield(|catalog| catalog.own_blocks(*id, &mut counted, &mut inherited));
+        }
+        self.look(|catalog| {
+            for (id, top) in inherited {
+                let layers = catalog.layers.chain(top).take_while(|(tree, _)| counted.insert(*tree));
+                *used.entry(id).or_default() += layers.map(|(tree, _)| catalog.maps.held(tree)).sum::<u64>();
+            }
+            // Unreferenced layers take space until they are released.
+            for tree in catalog.unreferenced().into_iter().filter(|tree| !counted.contains(tree)) {
+                if let Some(blocks) = catalog.layers.get(tree).and_then(|layer| used.get_mut(&layer.volume)) {
+                    *blocks += catalog.maps.held(tree);
+                }
+            }
+        });
         used.into_iter().map(|(id, blocks)| (id, blocks * BLOCK_BYTES as u64)).collect()
     }
 
@@ -57,36 +77,26 @@ impl Catalog {
         self.maps.live_total() + self.recent_segments.total()
     }
 
-    /// Returns the number of data blocks stored for each volume and its snapshots.
-    pub fn used_blocks(&self) -> BTreeMap<VolumeId, u64> {
-        let mut used: BTreeMap<VolumeId, u64> = self.volumes.keys().map(|id| (*id, 0)).collect();
-        let (mut counted, mut inherited) = (HashSet::new(), Vec::new());
-        for (id, blocks) in &mut used {
-            for top in self.volumes[id].trees() {
-                for (tree, layer) in self.layers.chain(top) {
-                    if layer.volume != *id {
-                        inherited.push((*id, tree));
-                        break;
-                    }
-                    if !counted.insert(tree) {
-                        break;
-                    }
-                    *blocks += self.maps.held(tree);
+    /// Returns the data blocks in the layers that a volume wrote and needs, and adds the layers below them to `inherited`.
+    fn own_blocks(
+        &self,
+        id: VolumeId,
+        counted: &mut Counted,
+        inherited: &mut Vec<(VolumeId, TreeId)>,
+    ) -> u64 {
+        let mut blocks = 0;
+        for top in self.volumes.get(&id).into_iter().flat_map(|volume| volume.trees()) {
+            for (tree, layer) in self.layers.chain(top) {
+                if layer.volume != id {
+                    inherited.push((id, tree));
+                    break;
                 }
+                if !counted.insert(tree) {
+                    break;
+                }
+                blocks += self.maps.held(tree);
             }
         }
-        for (id, top) in inherited {
-            let is_new = |tree: &TreeId| counted.insert(*tree);
-            let layers = self.layers.chain(top).map(|(tree, _)| tree).take_while(is_new);
-            let blocks: u64 = layers.map(|tree| self.maps.held(tree)).sum();
-            *used.entry(id).or_default() += blocks;
-        }
-        // Also count unreferenced layers, which take space until they are released.
-        for (tree, layer) in self.layers.iter().filter(|(tree, _)| !counted.contains(tree)) {
-            if let Some(blocks) = used.get_mut(&layer.volume) {
-                *blocks += self.maps.held(tree);
-            }
-        }
-        used
+        blocks
     }
 }

@@ -16,27 +16,27 @@
 use crate::map::{LEAF_BLOCKS, PageReader, TreeId};
 use crate::replica::catalog::Catalog;
 use crate::replica::layers::{LayerWork, ShadowScan};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use types::Sequence;
 
 impl Catalog {
     /// Finds a layer whose ancestors are used by no other layer, so that a scan can free the ancestor blocks that it
-    /// has overwritten. `above` holds each layer's children; `named` holds the top layers and snapshot layers.
-    pub fn next_shadowed(
-        &self,
-        above: &BTreeMap<TreeId, Vec<TreeId>>,
-        named: &BTreeSet<TreeId>,
-    ) -> Option<LayerWork> {
+    /// has overwritten.
+    pub fn next_shadowed(&self, unreferenced: &BTreeSet<TreeId>) -> Option<LayerWork> {
         let is_inherited =
-            |tree: &TreeId| !named.contains(tree) && above.get(tree).is_some_and(|above| above.len() == 1);
-        let heads = self.layers.iter().map(|(tree, _)| tree).filter(|tree| !is_inherited(tree));
+            |tree: &TreeId| unreferenced.contains(tree) && self.layers.only_child(*tree).is_some();
+        let children = unreferenced.iter().filter_map(|tree| self.layers.only_child(*tree));
+        let heads: BTreeSet<TreeId> = children.filter(|tree| !is_inherited(tree)).collect();
         heads.into_iter().find_map(|head| {
             let below = self.layers.chain(head).skip(1).map(|(tree, _)| tree).take_while(is_inherited);
             let run: Vec<TreeId> = std::iter::once(head).chain(below).collect();
-            let all = run.iter().enumerate().map(|(at, tree)| (*tree, run.len() - 1 - at));
-            let (above, layers) =
-                all.into_iter().find(|(tree, layers)| self.is_to_compare(*tree, *layers))?;
-            Some(LayerWork::Compare { above, layers, from: 0 })
+            run.iter().enumerate().find_map(|(at, &above)| {
+                let layers = run.len() - 1 - at;
+                let unfinished =
+                    self.compared.get(&above).filter(|scan| scan.layers == layers).and_then(|scan| scan.next);
+                let from = unfinished.or_else(|| self.is_to_compare(above, layers).then_some(0))?;
+                Some(LayerWork::Compare { above, layers, from })
+            })
         })
     }
 
@@ -67,11 +67,13 @@ impl Catalog {
     ) -> Option<LayerWork> {
         if from == 0 {
             let written = self.written_to(above);
-            self.compared.insert(above, ShadowScan { layers, written });
+            self.compared.insert(above, ShadowScan { layers, written, next: None });
         }
         let below: Vec<TreeId> =
             self.layers.chain(above).skip(1).take(layers).map(|(tree, _)| tree).collect();
-        match self.maps.release_shadowed(pages, above, &below, from, leaves) {
+        let next = self.maps.release_shadowed(pages, above, &below, from, leaves);
+        self.compared.entry(above).and_modify(|scan| scan.next = next.as_ref().ok().copied().flatten());
+        match next {
             Ok(Some(from)) => return Some(LayerWork::Compare { above, layers, from }),
             Ok(None) => {}
             // Only log a warning: the corrupt map page is dealt with when a read needs it.

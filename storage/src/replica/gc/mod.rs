@@ -208,6 +208,9 @@ impl<T> Engine<T> {
         window: &mut Window,
         copies: &mut RelocationBatch,
     ) -> Result<Cursor, LogError> {
+        if from.record == 0 {
+            self.reader.prefetch(|catalog| catalog.missed_by_collection(&batch.header.records));
+        }
         let mut offset = batch.data;
         for (index, record) in batch.header.records.iter().enumerate() {
             let data = Location {
@@ -326,7 +329,7 @@ impl Catalog {
         data: Location,
     ) -> Result<Vec<Run>, MapError> {
         let mut runs: Vec<Run> = Vec::new();
-        let trees = self.layers.of(record.volume);
+        let trees = self.layers_with(record);
         for (skip, _) in (0..).zip(record.kind.checksums()) {
             let (block, here) =
                 (BlockIndex(record.first.0 + u64::from(skip)), BlockAddress::from(data.after_blocks(skip)));

@@ -17,6 +17,7 @@ use types::limits::BLOCK_BYTES;
 use types::{BlockIndex, Sequence, SnapshotId, VolumeId};
 
 mod clones;
+mod crowded;
 mod deep;
 mod deferred_reads;
 mod disk;
