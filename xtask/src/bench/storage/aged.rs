@@ -1,22 +1,19 @@
-//! Random writes to one replica, on a well-filled disk or over a large volume.
+//! Random writes on well-filled disks, or over a large volume.
 
 use super::Options;
-use super::fio::{self, JobMetrics, Target};
-use super::report::Row;
+use super::ceph::Ceph;
+use super::disk_idle;
+use super::fio::{self, JobMetrics, Pattern, Target};
+use super::report::{Goal, Pair, Row};
 use super::servers::{cpu_of, written_by};
 use crate::bench::Environment;
 use crate::build;
-use ::tests::{Binaries, Pool, pool_disks};
+use ::tests::{Binaries, Pool, pool_disks, wait::wait_for};
 use anyhow::{Context, Result};
 use std::fs;
 use std::path::Path;
 use std::process::Command;
-
-/// Number of times that the data is overwritten. The last time is the steady state.
-const PASSES: usize = 3;
-
-/// Bytes written over each span. They exceed the interval between checkpoints, which write the block map.
-const WIDE_BYTES: u64 = 1200 << 20;
+use std::time::{Duration, Instant};
 
 /// The client's figures, and the daemon's cost.
 #[derive(Debug, Clone, Copy)]
@@ -26,16 +23,22 @@ struct Cost {
     cpu_us: f64,
 }
 
-fn start(environment: &Environment, options: &Options, released: Option<&Path>) -> Result<Pool> {
-    let builder = environment.pool()?.hosts(1).data_root(&options.dir);
+pub(super) fn start(
+    environment: &Environment,
+    options: &Options,
+    hosts: usize,
+    released: Option<&Path>,
+) -> Result<Pool> {
+    let builder = environment.pool()?.hosts(hosts).data_root(&options.dir);
     match released {
         Some(dir) => builder.binaries(Binaries::in_dir(dir)?).start(),
         None => builder.start(),
     }
 }
 
-fn export(pool: &Pool, mib: u64) -> Result<Target> {
-    pool.create_volume("bench", &format!("{mib}MiB"), 1)?;
+/// Exports a new volume with a replica on each host.
+pub(super) fn export(pool: &Pool, mib: u64) -> Result<Target> {
+    pool.create_volume("bench", &format!("{mib}MiB"), pool.hosts().len().try_into()?)?;
     Target::of_uri(&pool.serve_nbd("bench", "h1")?)
 }
 
@@ -52,36 +55,102 @@ fn overwrite(pool: &Pool, target: &Target, span: u64, bytes: u64) -> Result<Cost
     Ok(Cost { job, amplification, cpu_us })
 }
 
-/// Replaces the host's disk with an ext4 file system of its own, and returns its size in MiB. The pool unmounts it.
-fn use_own_disk(pool: &Pool, options: &Options) -> Result<u64> {
-    let (image, point) = (tempfile::NamedTempFile::new_in(&options.dir)?, pool.dir().join("aged"));
-    image.as_file().set_len(options.mib << 20)?;
+/// Adds an ext4 file system of `mib` MiB to a host, and returns its free space in MiB. The pool unmounts it.
+pub(super) fn add_disk(pool: &Pool, options: &Options, host: &str, mib: u64) -> Result<u64> {
+    let point = pool.dir().join(format!("disk{}", fs::read_dir(pool.dir())?.count()));
+    let image = tempfile::NamedTempFile::new_in(&options.dir)?;
+    image.as_file().set_len(mib << 20)?;
     fs::create_dir(&point)?;
     build::run(Command::new("mkfs.ext4").args(["-q", "-m0", "-T", "largefile"]).arg(image.path()))?;
     build::run(Command::new("mount").args(["-o", "loop"]).arg(image.path()).arg(&point))?;
     let space = nix::sys::statvfs::statvfs(&point)?;
-    pool_disks::add(pool, "h1", &point)?;
-    pool.json(&["disk", "remove", "h1"])?;
+    // Without this, the page cache would absorb the store's direct I/O.
+    build::run(
+        Command::new("sh").args(["-c", r#"losetup --direct-io=on "$(findmnt -no SOURCE "$0")""#]).arg(&point),
+    )?;
+    pool_disks::add(pool, host, &point)?;
     Ok((space.blocks_available() * space.fragment_size()) >> 20)
 }
 
-/// Fills a disk and overwrites its data. Returns the last pass, with the longest write of all passes.
-fn age(pool: &Pool, options: &Options) -> Result<Cost> {
-    let mib = use_own_disk(pool, options)? * options.fill / 100;
+/// Fills a disk on each host, and overwrites the data. Returns the last pass with the longest write of all passes, the
+/// volume and its size.
+fn age(pool: &Pool, options: &Options) -> Result<(Cost, Target, u64)> {
+    let mut mib = 0;
+    for host in pool.hosts() {
+        mib = add_disk(pool, options, host.name(), options.mib)? * options.fill / 100;
+        pool.json(&["disk", "remove", host.name()])?;
+    }
     let (target, bytes) = (export(pool, mib)?, mib << 20);
     fio::fill(&target, bytes)?;
     let passes: Vec<Cost> =
-        (0..PASSES).map(|_| overwrite(pool, &target, bytes, bytes)).collect::<Result<_>>()?;
-    let mut last = passes[PASSES - 1];
+        (0..options.passes).map(|_| overwrite(pool, &target, bytes, bytes)).collect::<Result<_>>()?;
+    let mut last = passes[passes.len() - 1];
     last.job.max_us = passes.iter().map(|pass| pass.job.max_us).fold(0.0, f64::max);
-    Ok(last)
+    Ok((last, target, bytes))
+}
+
+/// Returns the MiB by which the used space of the aged disk, as `df` shows it, changes in ten idle seconds.
+fn idle_growth(pool: &Pool) -> Result<f64> {
+    let disks = pool.items(&["disk", "list"])?;
+    let path = disks
+        .iter()
+        .find_map(|disk| disk["name"].as_str()?.strip_prefix("h1:"))
+        .context("the disk is missing")?;
+    let free = || {
+        nix::sys::statvfs::statvfs(path)
+            .map(|space| ((space.blocks_free() * space.fragment_size()) >> 20) as f64)
+    };
+    let before = free()?;
+    std::thread::sleep(Duration::from_secs(10));
+    Ok(before - free()?)
+}
+
+/// Compares three replicas with Ceph, whose disks have the same size, data and history.
+pub(super) fn beside_ceph(environment: &Environment, options: &Options, folder: &Path) -> Result<Vec<Row>> {
+    println!("overwriting {} % of three disks of {} MiB", options.fill, options.mib);
+    let pool = start(environment, options, 3, None)?;
+    let (Cost { cpu_us, .. }, volume, bytes) = age(&pool, options)?;
+    println!("the same with Ceph");
+    let ceph = Ceph::start(&pool, &folder.join("aged-ceph"), bytes >> 20, options.mib)?;
+    fio::fill(&ceph.target(), bytes)?;
+    for _ in 0..options.passes {
+        println!("  {:.0}/s", fio::overwrite(&ceph.target(), bytes, bytes)?.iops);
+    }
+    let run =
+        |target: &Target| fio::run(target, Pattern::RandomWrite, bytes, Duration::from_secs(options.seconds));
+    let pair = |_| {
+        // An idle store has collected garbage in advance, so use that space up first.
+        fio::overwrite(&volume, bytes, bytes / 16)?;
+        let ours = run(&volume)?;
+        let reference = disk_idle::wait().and_then(|()| run(&ceph.target()))?;
+        println!("  {:.0}/s; Ceph {:.0}/s", ours.iops, reference.iops);
+        Ok(Pair { ours, reference, cpu_us })
+    };
+    let pairs: Vec<Pair> = (0..options.pairs).map(pair).collect::<Result<_>>()?;
+    Ok(vec![
+        Row::new("aged disks: random writes", "IOPS", "Ceph").of_pairs(
+            &pairs,
+            |job| job.iops,
+            1.0,
+            Goal::AtLeast(3.0),
+        ),
+        Row::new("aged disks: 99th percentile", "µs", "Ceph").of_pairs(
+            &pairs,
+            |job| job.p99_us,
+            1.0,
+            Goal::AtMost(1.0),
+        ),
+    ])
 }
 
 pub(super) fn steady_state(environment: &Environment, options: &Options) -> Result<Vec<Row>> {
     println!("overwriting {} % of a disk of {} MiB", options.fill, options.mib);
-    let ours = age(&start(environment, options, None)?, options)?;
+    let pool = start(environment, options, 1, None)?;
+    let (ours, ..) = age(&pool, options)?;
     let mut rows =
         vec![Row::new("aged disk: longest write", "ms", "allowed").at_most(ours.job.max_us / 1e3, 1e3, 1.0)];
+    rows.push(Row::new("aged disk: growth while idle", "MiB", "–").at_most(idle_growth(&pool)?, 1.0, 0.0));
+    drop(pool);
     if options.fill <= 70 {
         rows.push(Row::new("aged disk: bytes written", "×", "the client's").at_most(
             ours.amplification,
@@ -91,8 +160,8 @@ pub(super) fn steady_state(environment: &Environment, options: &Options) -> Resu
     }
     if let Some(dir) = &options.released {
         println!("the same with the release");
-        match age(&start(environment, options, Some(dir))?, options) {
-            Ok(theirs) => rows.push(Row::new("aged disk: random writes", "IOPS", "release").at_least(
+        match age(&start(environment, options, 1, Some(dir))?, options) {
+            Ok((theirs, ..)) => rows.push(Row::new("aged disk: random writes", "IOPS", "release").at_least(
                 ours.job.iops,
                 theirs.job.iops,
                 1.0,
@@ -103,11 +172,49 @@ pub(super) fn steady_state(environment: &Environment, options: &Options) -> Resu
     Ok(rows)
 }
 
+/// Overwrites a disk until the release refuses writes, upgrades the daemon, and overwrites more.
+pub(super) fn wedged(environment: &Environment, options: &Options, released: &Path) -> Result<Row> {
+    let ours = Binaries::in_dir(&build::programs(environment.profile())?)?;
+    let pool =
+        Pool::builder().hosts(1).data_root(&options.dir).binaries(Binaries::in_dir(released)?).start()?;
+    let mib = add_disk(&pool, options, "h1", options.mib)? * options.fill / 100;
+    pool.json(&["disk", "remove", "h1"])?;
+    let (target, bytes) = (export(&pool, mib)?, mib << 20);
+    fio::fill(&target, bytes)?;
+    let accepts_writes = || fio::overwrite(&target, bytes, 4096).is_ok();
+    let mut attempts = 0..20;
+    while wait_for(Duration::from_secs(30), "space", || Ok(accepts_writes())).is_ok() {
+        attempts.next().context("the release's disk does not stay full; raise --fill")?;
+        let error = fio::overwrite(&target, bytes, 3 * bytes)
+            .err()
+            .context("the release's disk does not fill; raise --fill")?;
+        println!("the release: {}", error.to_string().lines().next().unwrap_or_default());
+    }
+    let begun = Instant::now();
+    pool.host(0).restart_daemon_as(&ours.poold)?;
+    wait_for(Duration::from_secs(300), "the upgraded store accepts writes", || Ok(accepts_writes()))?;
+    let row = Row::new("first write after the upgrade of a full disk", "s", "allowed").at_most(
+        begun.elapsed().as_secs_f64(),
+        60.0,
+        1.0,
+    );
+    overwrite(&pool, &target, bytes, bytes / 8)?;
+    println!("  {}", pool.json(&["volume", "scrub", "bench"])?["last_scrub"]);
+    Ok(row)
+}
+
 pub(super) fn wide(environment: &Environment, options: &Options) -> Result<Vec<Row>> {
     let measure = |gib: u64, released: Option<&Path>| {
         println!("random writes over {gib} GiB{}", released.map_or("", |_| " with the release"));
-        let pool = start(environment, options, released)?;
-        overwrite(&pool, &export(&pool, gib << 10)?, gib << 30, WIDE_BYTES)
+        let pool = start(environment, options, 1, released)?;
+        // More than this would start garbage collection over the smallest span.
+        let mib = options.mib.min(gib * 1200);
+        let cost = overwrite(&pool, &export(&pool, gib << 10)?, gib << 30, mib << 20)?;
+        println!(
+            "  at most {} MiB of memory",
+            pool.host(0).daemon().context("the daemon has ended")?.peak_rss_bytes()? >> 20
+        );
+        anyhow::Ok(cost)
     };
     let (mut rows, mut narrow) = (Vec::new(), None);
     for (gib, name) in [

@@ -24,7 +24,7 @@ const IMAGE: &str = "bench";
 const MONITOR_PORT: u16 = 3300;
 
 /// Extra space on each OSD for its own database and log, in addition to the image.
-const OSD_SPARE_MIB: u64 = 4096;
+pub const OSD_SPARE_MIB: u64 = 4096;
 
 /// Number of placement groups that Ceph's autoscaler gives a small pool.
 const PLACEMENT_GROUPS: u64 = 32;
@@ -42,7 +42,7 @@ pub struct Ceph {
 
 impl Ceph {
     /// Starts a Ceph cluster in `dir` and creates an image of `mib` MiB.
-    pub fn start(pool: &Pool, dir: &Path, mib: u64) -> Result<Self> {
+    pub fn start(pool: &Pool, dir: &Path, mib: u64, osd_mib: u64) -> Result<Self> {
         for name in ["run", "log", "mon.a", "mgr.a"] {
             fs::create_dir_all(dir.join(name)).with_context(|| format!("create {}", dir.display()))?;
         }
@@ -50,7 +50,7 @@ impl Ceph {
         let hosts = (0..pool.hosts().len()).map(place).collect::<Result<Vec<_>>>()?;
         let (fsid, config) = (uuid()?, dir.join("ceph.conf"));
         let monitor = SocketAddr::new(hosts[0].1, MONITOR_PORT);
-        fs::write(&config, fill_in(dir, &fsid, monitor, (mib + OSD_SPARE_MIB) << 20))?;
+        fs::write(&config, fill_in(dir, &fsid, monitor, osd_mib << 20))?;
         let mut ceph = Self { daemons: Vec::new(), config, hosts };
         ceph.start_monitor(dir, &fsid, monitor)?;
         ceph.start_daemon(0, "ceph-mgr", "a")?;

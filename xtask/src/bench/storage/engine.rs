@@ -41,6 +41,24 @@ pub fn deep_reads(program: &Path, dir: &Path) -> Result<[Row; 2]> {
     Ok([row("4k", "4 KiB read, clone depth 127")?, row("64k", "64 KiB read, clone depth 127")?])
 }
 
+/// Compares a disk of 1,000 volumes with one of 100. No cost may grow much faster than the number of volumes.
+pub fn crowded(program: &Path, dir: &Path) -> Result<Vec<Row>> {
+    let (few, many) = (measure(program, dir, "100")?, measure(program, dir, "1000")?);
+    let rows = [
+        ("write", "1,000 volumes: write and flush", 1.5),
+        ("snapshot", "1,000 volumes: snapshot", 15.0),
+        ("deletion", "1,000 volumes: snapshot deletion", 15.0),
+        ("truncation", "1,000 volumes: start of a resync", 15.0),
+        ("usage", "1,000 volumes: usage report", 15.0),
+        ("checkpoint", "1,000 volumes: checkpoint", 15.0),
+        ("restart", "1,000 volumes: restart", 15.0),
+    ];
+    let row = |(key, name, goal)| {
+        Ok(Row::new(name, "µs CPU", "100 volumes").at_most(figure(&many, key)?, figure(&few, key)?, goal))
+    };
+    rows.into_iter().map(row).collect()
+}
+
 fn measure(program: &Path, dir: &Path, what: &str) -> Result<String> {
     let output = Command::new(program).arg(what).env("TMPDIR", dir).output();
     let output = output.with_context(|| format!("start {}", program.display()))?;

@@ -123,6 +123,12 @@ pub fn run(target: &Target, pattern: Pattern, bytes: u64, time: Duration) -> Res
     report(&mut fio, pattern)
 }
 
+/// Writes 50 random blocks per second, so that the store is idle in between.
+pub fn trickle(target: &Target, bytes: u64, seconds: u64) -> Result<JobMetrics> {
+    let mut fio = command(target, Pattern::RandomWrite, bytes);
+    report(fio.args(["--iodepth=1", "--rate_iops=50", &format!("--runtime={seconds}")]), Pattern::RandomWrite)
+}
+
 /// Runs a fio job for as long as `work` takes, and returns the results of both.
 pub fn run_during<T>(
     target: &Target,

@@ -8,15 +8,17 @@
 //! - [`servers`]: the standalone block store, for internals that a pool does not expose, and nbdkit.
 //! - [`engine`]: the store without a network.    - [`report`]: the results table.    - [`disk_idle`]: the wait between
 //!   runs.
-//! - [`aged`]: one replica on a well-filled disk, or of a large volume.
+//! - [`aged`]: well-filled disks and large volumes.    - [`scenarios`]: rebuilds, placement, stalls and [`cold`] data.
 
 mod aged;
 mod ceph;
+mod cold;
 mod disk_idle;
 mod engine;
 pub(super) mod fio;
 mod product;
 mod report;
+mod scenarios;
 pub(super) mod servers;
 
 use super::memory::FreeMemory;
@@ -77,7 +79,10 @@ pub struct Options {
     /// Share of a disk of --mib that the job `aged` fills with data, in percent
     #[arg(long, default_value_t = 70, value_parser = clap::value_parser!(u64).range(1..=94))]
     fill: u64,
-    /// Directory with the programs of a release, which the jobs `aged` and `wide` measure too
+    /// Number of times that the job `aged` overwrites the data
+    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..))]
+    passes: u8,
+    /// Directory with the programs of a release, as a reference for the jobs that use a pool
     #[arg(long)]
     released: Option<PathBuf>,
     /// Runs only these jobs
@@ -98,6 +103,18 @@ enum Job {
     Aged,
     /// Random writes over 100 GiB and 1 TiB, compared with 1 GiB
     Wide,
+    /// CPU time for a write on a disk with 6.7 TB of cold data
+    Cold,
+    /// CPU time of a disk's operations with 1,000 volumes of 100 snapshots each
+    Crowded,
+    /// A rebuild across snapshots, restarts and a migration
+    Interrupted,
+    /// Usage of the disks that hold the VMs of one template
+    Spread,
+    /// A replica with frequent stalls of 150 ms
+    Stalls,
+    /// The upgrade of a disk that overwrites have filled under --released; runs only if named
+    Wedged,
     RandomWrite,
     /// Writes that are not aligned to block boundaries
     Unaligned,
@@ -178,7 +195,21 @@ pub fn run(options: &Options, environment: &Environment) -> Result<()> {
         return Ok(());
     }
     if wants(&Job::Aged) {
-        rows.extend(aged::steady_state(environment, options)?);
+        rows.extend(match options.beside {
+            Some(ReferenceStore::Ceph) => aged::beside_ceph(environment, options, &folder.0)?,
+            None => aged::steady_state(environment, options)?,
+        });
+    }
+    rows.extend(scenarios::run(environment, options, wants)?);
+    if options.only.contains(&Job::Wedged) {
+        rows.push(aged::wedged(
+            environment,
+            options,
+            options.released.as_deref().context("the job `wedged` needs --released")?,
+        )?);
+    }
+    if wants(&Job::Crowded) {
+        rows.extend(engine::crowded(&build::example(profile, "crowded_store")?, &dir)?);
     }
     if wants(&Job::Wide) {
         rows.extend(aged::wide(environment, options)?);
@@ -193,7 +224,9 @@ pub fn run(options: &Options, environment: &Environment) -> Result<()> {
                 memory: environment.memory,
             };
             let jobs: Vec<Job> = Job::ON_A_VOLUME.into_iter().filter(wants).collect();
-            rows.extend(bench.rows(&jobs)?);
+            let release =
+                options.released.as_deref().map(|dir| aged::start(environment, options, 3, Some(dir)));
+            rows.extend(bench.rows(&jobs, release.transpose()?)?);
         }
         if wants(&Job::Rebuild) {
             rows.push(rebuild(&start(RESYNC_MIB)?)?);
@@ -229,17 +262,32 @@ pub fn run(options: &Options, environment: &Environment) -> Result<()> {
 }
 
 impl Bench<'_> {
-    fn rows(&self, jobs: &[Job]) -> Result<Vec<Row>> {
+    fn rows(&self, jobs: &[Job], release: Option<::tests::Pool>) -> Result<Vec<Row>> {
         println!("filling a volume of {} MiB", self.options.mib);
         // Fill the volume first: unwritten blocks would make both sides look faster than they are.
         fio::fill(self.product.target(), self.bytes())?;
         let mut rows = Vec::new();
+        if let Some(pool) = release {
+            let volume = aged::export(&pool, self.options.mib)?;
+            fio::fill(&volume, self.bytes())?;
+            for job in jobs {
+                rows.extend(self.compare_with_store(*job, &volume, "release", [1.0; 4])?);
+            }
+            if self.options.beside.is_none() {
+                return Ok(rows);
+            }
+        }
         if self.options.beside == Some(ReferenceStore::Ceph) {
             println!("starting Ceph and filling an image of {} MiB", self.options.mib);
-            let ceph = Ceph::start(self.product.pool(), &self.folder.join("ceph"), self.options.mib)?;
+            let ceph = Ceph::start(
+                self.product.pool(),
+                &self.folder.join("ceph"),
+                self.options.mib,
+                self.options.mib + ceph::OSD_SPARE_MIB,
+            )?;
             fio::fill(&ceph.target(), self.bytes())?;
             for job in jobs {
-                rows.extend(self.compare_with_ceph(*job, &ceph.target())?);
+                rows.extend(self.compare_with_store(*job, &ceph.target(), "Ceph", [6.9, 2.9, 0.4, 1.5])?);
             }
             return Ok(rows);
         }
@@ -358,54 +406,49 @@ impl Bench<'_> {
                 let row = Row::new("1 MiB sequential write, depth 8", "MB/s", "three raw writers ÷ 3");
                 row.of_pairs(&pairs, |one| one.bytes_per_s / 1e6, 1.0 / 3.0, Goal::AtLeast(0.45))
             }
-            Job::Aged
-            | Job::Wide
-            | Job::Restart
-            | Job::Resync
-            | Job::Rebuild
-            | Job::Amplification
-            | Job::Map
-            | Job::DeepReads
-            | Job::LeastWork => return Ok(None),
+            _ => return Ok(None),
         };
         Ok(Some(row))
     }
 
-    /// Runs a benchmark job on the pool's volume and on a Ceph image with the same replica count, and compares the
+    /// Runs a benchmark job on the pool's volume and on another store with the same replica count, and compares the
     /// results. Both may serve reads from memory.
-    fn compare_with_ceph(&self, job: Job, image: &Target) -> Result<Option<Row>> {
+    fn compare_with_store(
+        &self,
+        job: Job,
+        image: &Target,
+        name: &'static str,
+        goals: [f64; 4],
+    ) -> Result<Option<Row>> {
+        let [write, read, flush, sequential] = goals;
         let in_turns = |pattern| self.measure_pairs(pattern, (image, self.bytes()), Cache::AsItIs);
-        let row = |job, unit| Row::new(job, unit, "Ceph");
+        let row = |job, unit| Row::new(job, unit, name);
         let row = match job {
             Job::RandomWrite => {
                 let pairs = in_turns(Pattern::RandomWrite)?;
                 let row = row("4 KiB random write, depth 32", "IOPS");
-                row.of_pairs(&pairs, |one| one.iops, 1.0, Goal::AtLeast(6.9))
+                row.of_pairs(&pairs, |one| one.iops, 1.0, Goal::AtLeast(write))
             }
-            Job::Unaligned => return Ok(None),
             Job::RandomRead => {
                 let pairs = in_turns(Pattern::RandomRead)?;
                 let row = row("4 KiB random read, depth 32", "IOPS");
-                row.of_pairs(&pairs, |one| one.iops, 1.0, Goal::AtLeast(2.9))
+                row.of_pairs(&pairs, |one| one.iops, 1.0, Goal::AtLeast(read))
             }
             Job::WriteFlush => {
                 let pairs = in_turns(Pattern::WriteFlush)?;
-                row("4 KiB write and flush, depth 1", "µs").of_pairs(&pairs, mean_us, 1.0, Goal::AtMost(0.4))
+                row("4 KiB write and flush, depth 1", "µs").of_pairs(
+                    &pairs,
+                    mean_us,
+                    1.0,
+                    Goal::AtMost(flush),
+                )
             }
             Job::Sequential => {
                 let pairs = in_turns(Pattern::Sequential)?;
                 let row = row("1 MiB sequential write, depth 8", "MB/s");
-                row.of_pairs(&pairs, |one| one.bytes_per_s / 1e6, 1.0, Goal::AtLeast(1.5))
+                row.of_pairs(&pairs, |one| one.bytes_per_s / 1e6, 1.0, Goal::AtLeast(sequential))
             }
-            Job::Aged
-            | Job::Wide
-            | Job::Restart
-            | Job::Resync
-            | Job::Rebuild
-            | Job::Amplification
-            | Job::Map
-            | Job::DeepReads
-            | Job::LeastWork => return Ok(None),
+            _ => return Ok(None),
         };
         Ok(Some(row))
     }
