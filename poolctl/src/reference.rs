@@ -53,7 +53,8 @@ pub enum ValueError {
     /// The argument does not name a pool setting.
     #[error(
         "`{text}` is not a setting; use name=NAME, replicas-default=N, cpu-overcommit=N, cpu-profile=NAME, \
-         scrub-interval=DURATION (or never), scrub-rate=BYTES, unclaimed-keep=DURATION (or never), \
+         scrub-interval=DURATION (or never), scrub-rate=BYTES, resync-rate=BYTES (or unlimited), \
+         unclaimed-keep=DURATION (or never), \
          balance-interval=DURATION (or never), balance-threshold=PERCENT, disk-balance=on (or off) \
          or nbd-listen=DIR,PORTS (or any)"
     )]
@@ -333,6 +334,8 @@ pub enum Setting {
     NbdListen(String),
     /// `disk-balance=on` or `disk-balance=off`.
     DiskBalance(bool),
+    /// `resync-rate=BYTES`; 0 stands for `unlimited`.
+    ResyncRate(ByteCount),
     /// Interval of automatic balancing: `balance-interval=DURATION` or `balance-interval=never`.
     BalanceInterval(Duration),
     /// `balance-threshold=PERCENT`.
@@ -354,6 +357,7 @@ impl Setting {
             Self::BalanceInterval(_) => "balance-interval",
             Self::BalanceThreshold(_) => "balance-threshold",
             Self::NbdListen(_) => "nbd-listen",
+            Self::ResyncRate(_) => "resync-rate",
             Self::DiskBalance(_) => "disk-balance",
         }
     }
@@ -393,6 +397,10 @@ pub fn setting(text: &str) -> Result<Setting, ValueError> {
         "disk-balance" if matches!(value, "on" | "off") => Ok(Setting::DiskBalance(value == "on")),
         "disk-balance" => Err(wrong("choose on or off")),
         "nbd-listen" => Ok(Setting::NbdListen(value.to_owned())),
+        "resync-rate" if value == "unlimited" => Ok(Setting::ResyncRate(ByteCount(0))),
+        "resync-rate" => some_rate(value)
+            .map(Setting::ResyncRate)
+            .map_err(|_| wrong("write bytes per second, such as 200MiB, or unlimited")),
         "scrub-rate" => some_rate(value)
             .map(Setting::ScrubRate)
             .map_err(|_| wrong("write bytes per second, such as 64MiB")),

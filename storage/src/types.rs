@@ -197,6 +197,20 @@ pub trait Authority: Send + Sync + 'static {
 
     /// Submits a proposal to the pool, and returns the committed view of the volume.
     fn propose(&self, proposal: VolumeProposal) -> BoxFuture<'_, Result<VolumeView, ProposalError>>;
+
+    /// Returns the terms for a resync of the volume to this store. By default it is not held back.
+    fn resync_terms(&self, _: VolumeId) -> ResyncTerms {
+        ResyncTerms::default()
+    }
+}
+
+/// The urgency and the rate limit of a resync.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct ResyncTerms {
+    /// Lower ranks go first. Rank 0 is never delayed.
+    pub rank: usize,
+    /// Limit for all resyncs to the store; 0 for none.
+    pub bytes_per_s: u64,
 }
 
 /// A position in a volume's write order, typically the last write that a replica holds.

@@ -142,6 +142,8 @@ pub enum Feature {
     StoreJournals,
     /// Replicas move between disks, and placement spreads templates and thin volumes over them.
     ReplicaMoves,
+    /// The pool records the progress of scrubs.
+    ScrubCursors,
     /// After a blackout, a VM boots from its flushed writes although the host of a replica stays down.
     FlushedBoots,
     /// A notification channel records the recipients that refused a message.
@@ -216,6 +218,7 @@ impl Feature {
             Self::HostHealth
             | Self::StoreJournals
             | Self::ReplicaMoves
+            | Self::ScrubCursors
             | Self::FlushedBoots
             | Self::PartialDeliveries => 7,
         }

@@ -116,6 +116,7 @@ impl PoolState {
                 set.unclaimed_keep_ms.map(|_| Feature::ChosenCopies.level()),
                 set.balance_interval_ms.map(|_| Feature::AutomaticBalance.level()),
                 set.balance_threshold_percent.map(|_| Feature::AutomaticBalance.level()),
+                set.resync_bytes_per_s.map(|_| Feature::ReplicaMoves.level()),
                 set.disk_balance.map(|_| Feature::ReplicaMoves.level()),
             ]
             .into_iter()

@@ -13,6 +13,17 @@ use crate::{
 const NAMED_VOLUMES_MAX: usize = 3;
 
 impl PoolState {
+    /// Returns a volume's place in the order of resyncs: 0 if it is below its write minimum, else the number of replicas
+    /// that it has left. A volume that lacks none, as during a move, comes last.
+    #[must_use]
+    pub fn resync_rank(&self, volume: &Volume) -> usize {
+        match self.serving_members(volume).count() {
+            serving if serving < volume.min_isr() => 0,
+            serving if serving < volume.replicas_wanted as usize => serving,
+            _ => usize::MAX,
+        }
+    }
+
     /// Returns the members that store replicas, whether they are available or not.
     pub(crate) fn replica_hosts(&self) -> impl Iterator<Item = &Host> {
         self.members().filter(|host| {

@@ -124,8 +124,7 @@ pub struct ResyncStatus {
     pub copied: u64,
     /// Number of blocks that the resync has found so far and not yet copied.
     pub left: u64,
-    /// Whether `left` counts all remaining blocks. It doesn't while blocks are still being listed or further snapshots
-    /// remain to be copied.
+    /// Whether `left` counts all remaining blocks. It doesn't while blocks are still being listed.
     pub counted: bool,
     /// Time since the resync started.
     pub running: Duration,

@@ -33,4 +33,4 @@ pub use faults::{ResyncObstacle, StalledResync, UnreadableBlocks, VolumeFaults};
 pub use features::Ranges;
 pub use handle::VolumeHandle;
 pub use meter::{IoCounts, IoStats, LATENCY_US};
-pub use scrub::{ScrubOptions, ScrubProgress};
+pub use scrub::{ScrubCursor, ScrubOptions, ScrubProgress};

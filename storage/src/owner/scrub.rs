@@ -31,13 +31,25 @@ pub struct ScrubProgress {
     pub permille: u32,
 }
 
+/// The part of a replica that a scrub has found intact or repaired, so that another owner can continue after it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ScrubCursor {
+    pub store: StoreId,
+    /// The first block after that part, in all snapshots.
+    pub next: BlockIndex,
+    pub checked: u64,
+    pub repaired: u64,
+}
+
 /// Scope and pace of a scrub.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ScrubOptions {
     /// Restricts the scrub to this store's replica; `None` scrubs all in-sync replicas.
     pub store: Option<StoreId>,
     /// Pause after every 256 scrubbed blocks of a replica, which limits the scrub's rate.
     pub pace: Duration,
+    /// The progress under an earlier owner. These replicas must be read to the end, even if they are not in sync now.
+    pub resume: Vec<ScrubCursor>,
 }
 
 /// A view with its parent, and the next block to verify of those that they don't share; `None` after the last.
@@ -76,9 +88,12 @@ impl VolumeHandle {
     pub async fn scrub(
         &self,
         options: ScrubOptions,
-        mut progress: impl FnMut(ScrubProgress),
+        mut progress: impl FnMut(ScrubProgress, &[ScrubCursor]),
     ) -> Result<ScrubProgress, VolumeError> {
         let (lineage, mut members) = self.lineage().await?;
+        members.extend(options.resume.iter().map(|cursor| cursor.store));
+        members.sort_unstable();
+        members.dedup();
         if let Some(store) = options.store {
             members.retain(|member| *member == store);
             if members.is_empty() {
@@ -91,20 +106,29 @@ impl VolumeHandle {
             (index, scrub, result)
         };
         let (mut steps, mut parts, mut outcome) = (FuturesUnordered::new(), Vec::new(), Ok(()));
+        let mut cursors = Vec::new();
         for store in members {
-            let mut scrub = ReplicaScrub {
-                store,
-                lineage: Lineage::default(),
-                cursors: Vec::new(),
-                progress: ScrubProgress::default(),
-            };
-            scrub.follow(lineage.clone(), BlockIndex(0));
+            let resumed = options.resume.iter().copied().find(|cursor| cursor.store == store);
+            let cursor =
+                resumed.unwrap_or(ScrubCursor { store, next: BlockIndex(0), checked: 0, repaired: 0 });
+            let ScrubCursor { next, checked, repaired, .. } = cursor;
+            let progress =
+                ScrubProgress { checked, damaged: repaired, repaired, permille: self.permille(next) };
+            let mut scrub =
+                ReplicaScrub { store, lineage: Lineage::default(), cursors: Vec::new(), progress };
+            scrub.follow(lineage.clone(), next);
             steps.push(step(parts.len(), scrub));
-            parts.push(ScrubProgress::default());
+            parts.push(progress);
+            cursors.push(cursor);
         }
         while let Some((index, scrub, result)) = steps.next().await {
             parts[index] = scrub.progress;
-            progress(sum(&parts));
+            let ScrubProgress { checked, damaged, repaired, .. } = scrub.progress;
+            // The next owner has to find unrepaired damage again, because only the finder knows where it is.
+            if let Some((next, _)) = scrub.next().filter(|_| damaged == repaired) {
+                cursors[index] = ScrubCursor { store: scrub.store, next, checked, repaired };
+            }
+            progress(sum(&parts), &cursors);
             if result.is_ok() && scrub.next().is_some() {
                 steps.push(step(index, scrub));
             }
@@ -140,11 +164,12 @@ impl VolumeHandle {
         self.repair(store, view, damaged, &mut scrub.progress).await;
         scrub.cursors[index].1 = next;
         scrub.progress.checked += checked;
-        let permille = |(next, _): (BlockIndex, _)| {
-            (1000 * next.0 / self.size_bytes().div_ceil(BLOCK).max(1)).min(999) as u32
-        };
-        scrub.progress.permille = scrub.next().map_or(1000, permille);
+        scrub.progress.permille = scrub.next().map_or(1000, |(next, _)| self.permille(next));
         Ok(())
+    }
+
+    fn permille(&self, next: BlockIndex) -> u32 {
+        (next.0.saturating_mul(1000) / self.size_bytes().div_ceil(BLOCK).max(1)).min(999) as u32
     }
 
     async fn repair(&self, store: StoreId, view: View, damaged: Vec<BlockIndex>, total: &mut ScrubProgress) {

@@ -9,8 +9,9 @@ use crate::types::AttachRefused;
 use crate::wire::{Answer, Request, RequestId, Response, VERSION_6_OFFER, VERSION_7_OFFER, WIRE_VERSION};
 use bytes::Bytes;
 use std::io;
-use std::sync::Arc;
-use tokio::sync::{mpsc, watch};
+use std::sync::{Arc, PoisonError};
+use std::time::Instant;
+use tokio::sync::{Semaphore, mpsc, watch};
 use tokio_util::sync::{CancellationToken, DropGuard};
 use types::limits::BLOCK_BYTES;
 use types::{AttachmentSecret, Epoch, VolumeId};
@@ -21,6 +22,9 @@ const ANSWERS_MAX: usize = 64;
 
 /// Maximum number of requests per connection that run concurrently with the write stream.
 const CONCURRENT_MAX: usize = 32;
+
+/// Maximum number of unconfirmed copies per connection. An owner sends fewer, so delaying them blocks no later write.
+const COPIES_MAX: usize = 256;
 
 /// A response that is queued for sending.
 enum Outgoing {
@@ -50,7 +54,9 @@ pub(super) struct Connection {
     /// Whether the owner's latest attachment allows it to store blocks that are marked as damaged.
     carries_damage: bool,
     marks: Arc<watch::Sender<Watermark>>,
-    concurrent_permits: Arc<tokio::sync::Semaphore>,
+    concurrent_permits: Arc<Semaphore>,
+    copy_permits: Arc<Semaphore>,
+    copied_bytes: u64,
     /// Cancels the connection's concurrent requests when the connection ends.
     end: CancellationToken,
     _end_on_drop: DropGuard,
@@ -64,7 +70,7 @@ impl Connection {
     pub(super) fn new(shared: Arc<Shared>) -> Self {
         let marks = Arc::new(watch::channel(Watermark::default()).0);
         let end = shared.shutdown.child_token();
-        let beside = Arc::new(tokio::sync::Semaphore::new(CONCURRENT_MAX));
+        let beside = Arc::new(Semaphore::new(CONCURRENT_MAX));
         Self {
             shared,
             owner: None,
@@ -72,6 +78,8 @@ impl Connection {
             carries_damage: false,
             marks,
             concurrent_permits: beside,
+            copy_permits: Arc::new(Semaphore::new(COPIES_MAX)),
+            copied_bytes: 0,
             _end_on_drop: end.clone().drop_guard(),
             end,
         }
@@ -184,13 +192,14 @@ impl Connection {
     }
 
     async fn serve(
-        &self,
+        &mut self,
         owner: Owner,
         request: Request,
         data: Bytes,
         stream: &mut Vec<OpKind>,
         answers: &mpsc::Sender<Outgoing>,
     ) -> io::Result<()> {
+        let bytes = data.len() as u64;
         match owner.plan(request, data).map_err(protocol)? {
             Work::Stream(kind) => {
                 stream.push(kind);
@@ -199,11 +208,27 @@ impl Connection {
             Work::Op { id, kind: OpKind::CopyDamaged { .. } } if !self.carries_damage => {
                 send(answers, Response::Answer { id, answer: Answer::needs_upgrade() }, Bytes::new()).await
             }
+            Work::Op { id, kind: kind @ OpKind::Copy { .. } } => {
+                self.submit(stream).await;
+                let due = self.throttle(owner.volume, bytes);
+                let done = self.shared.store.begin(owner.volume, owner.session, kind).await;
+                let confirm = async move {
+                    let result = done.wait().await;
+                    // Even an expired timer waits for the next tick.
+                    if due > Instant::now() {
+                        tokio::time::sleep_until(due.into()).await;
+                    }
+                    (of_result(result), Bytes::new())
+                };
+                self.answer_concurrently(&self.copy_permits, answers, id, confirm).await
+            }
             Work::Op { id, kind } => {
                 self.submit(stream).await;
                 let done = self.shared.store.begin(owner.volume, owner.session, kind).await;
-                self.answer_concurrently(answers, id, async { (of_result(done.wait().await), Bytes::new()) })
-                    .await
+                self.answer_concurrently(&self.concurrent_permits, answers, id, async {
+                    (of_result(done.wait().await), Bytes::new())
+                })
+                .await
             }
             Work::ReadBlocks { id, view, blocks, detail } => {
                 // Reserve a response slot before reading, so that an owner that doesn't consume responses triggers no
@@ -219,26 +244,36 @@ impl Connection {
             }
             Work::Read { id, reading } => {
                 let shared = self.shared.clone();
-                self.answer_concurrently(answers, id, async move { read(&shared, owner, reading).await })
-                    .await
+                self.answer_concurrently(&self.concurrent_permits, answers, id, async move {
+                    read(&shared, owner, reading).await
+                })
+                .await
             }
             Work::Propose { id, proposal } => {
                 let shared = self.shared.clone();
                 let propose =
                     async move { (Answer::Proposed(shared.authority.propose(proposal).await), Bytes::new()) };
-                self.answer_concurrently(answers, id, propose).await
+                self.answer_concurrently(&self.concurrent_permits, answers, id, propose).await
             }
         }
+    }
+
+    fn throttle(&mut self, volume: VolumeId, bytes: u64) -> Instant {
+        self.copied_bytes += bytes;
+        let terms = self.shared.authority.resync_terms(volume);
+        let mut throttle = self.shared.throttle.lock().unwrap_or_else(PoisonError::into_inner);
+        throttle.admit(volume, terms, [bytes, self.copied_bytes], Instant::now())
     }
 
     /// Runs a request concurrently with the write stream, so that reads and proposals don't delay writes.
     async fn answer_concurrently(
         &self,
+        permits: &Arc<Semaphore>,
         answers: &mpsc::Sender<Outgoing>,
         id: RequestId,
         work: impl Future<Output = (Answer, Bytes)> + Send + 'static,
     ) -> io::Result<()> {
-        let permit = self.concurrent_permits.clone().acquire_owned().await.map_err(io::Error::other)?;
+        let permit = permits.clone().acquire_owned().await.map_err(io::Error::other)?;
         let answers = answers.clone();
         self.shared.spawn(self.end.clone(), async move {
             let (answer, data) = work.await;

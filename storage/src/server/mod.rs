@@ -14,6 +14,7 @@ mod port;
 mod quic;
 mod superblock;
 mod thread;
+mod throttle;
 pub(crate) mod work;
 
 pub use inspect::inspect;
@@ -37,8 +38,8 @@ use std::io;
 use std::net::SocketAddr;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
 use thread::ServerThread;
 use tokio::net::UnixListener;
 use tokio_util::sync::CancellationToken;
@@ -80,6 +81,7 @@ pub(crate) struct Shared {
     thread: ServerThread,
     refused: AtomicU64,
     attachments: fencing::Attachments,
+    throttle: Mutex<throttle::Throttle>,
 }
 
 impl Shared {
@@ -142,6 +144,7 @@ impl ReplicaServer {
             thread,
             refused,
             attachments,
+            throttle: Mutex::default(),
         };
         Ok(Self { shared: Arc::new(shared) })
     }

@@ -328,6 +328,8 @@ test("all commands are on the page that poolctl parses", async () => {
     cpuProfile: "x86-64-v3",
     scrubInterval: "36 hours",
     scrubRate: "100 MiB/s",
+    resyncRate: "200 MiB/s",
+    diskBalance: "off",
     unclaimedKeep: "never",
     nbdListen: "/run/nbd,10809-10899",
   };

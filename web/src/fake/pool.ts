@@ -80,6 +80,8 @@ export function servePool(router: ConnectRouter, world: World, scene: Scene): vo
         cpuProfile: change.cpuProfile || pool.cpuProfile,
         scrubIntervalMs: change.scrubIntervalMs ?? pool.scrubIntervalMs,
         scrubBytesPerS: change.scrubBytesPerS || pool.scrubBytesPerS,
+        resyncBytesPerS: change.resyncBytesPerS ?? pool.resyncBytesPerS,
+        diskBalance: change.diskBalance ?? pool.diskBalance,
         unclaimedKeepMs: keepMs,
         nbdListen: change.nbdListen || pool.nbdListen,
         balanceIntervalMs: change.balanceIntervalMs ?? pool.balanceIntervalMs,

@@ -136,6 +136,7 @@ settings! {
         ScrubRate = "scrub_bytes_per_s", Base, Now, [SCRUB_BYTES_PER_S_MIN, BANDWIDTH_MAX];
         UnclaimedKeep = "unclaimed_keep_ms", ChosenCopies, Now, [UNCLAIMED_KEEP_MS_MIN, UNCLAIMED_KEEP_MS_MAX];
         NbdListen = "nbd_listen", NbdPolicy, Now;
+        ResyncRate = "resync_bytes_per_s", ReplicaMoves, Now, [SCRUB_BYTES_PER_S_MIN, BANDWIDTH_MAX];
         DiskBalance = "disk_balance", ReplicaMoves, Now;
         BalanceInterval = "balance_interval_ms", AutomaticBalance, Now, [BALANCE_INTERVAL_MS_MIN, BALANCE_INTERVAL_MS_MAX];
         BalanceThreshold = "balance_threshold_percent", AutomaticBalance, Now, [BALANCE_SPREAD_PERMILLE / 10, 100];

@@ -48,6 +48,7 @@ pub enum PoolCommand {
     ///   nbd-listen=DIR,PORTS     Where operators may serve NBD, such as /run/nbd,10809-10899, or any, or none
     ///   balance-interval=TIME    Time between runs of automatic balancing, such as 1h, or never
     ///   balance-threshold=NUMBER Difference in memory load between hosts above which it acts, in percent
+    ///   resync-rate=SIZE         Bytes per second that rebuilds and moves write to each disk, or unlimited
     ///   disk-balance=on|off      Whether replicas move from fuller disks to emptier ones
     #[command(verbatim_doc_comment)]
     Set {
@@ -123,6 +124,7 @@ async fn set(settings: Vec<Setting>, session: &mut Session) -> Result<(), Failur
                 request.balance_interval_ms = Some(u64::try_from(interval.as_millis()).unwrap_or(u64::MAX));
             }
             Setting::BalanceThreshold(percent) => request.balance_threshold_percent = Some(percent),
+            Setting::ResyncRate(rate) => request.resync_bytes_per_s = Some(rate.0),
             Setting::DiskBalance(is_on) => request.disk_balance = Some(is_on),
             Setting::NbdListen(policy) => request.nbd_listen = policy,
             Setting::ScrubRate(rate) => request.scrub_bytes_per_s = rate.0,
@@ -138,9 +140,10 @@ async fn set(settings: Vec<Setting>, session: &mut Session) -> Result<(), Failur
     if !request.nbd_listen.is_empty() {
         require_level(session, PoolSetting::NbdListen.feature(), "setting nbd-listen").await?;
     }
-    let sets_disks = request.disk_balance.is_some();
+    let sets_disks = request.disk_balance.is_some() || request.resync_bytes_per_s.is_some();
     if sets_disks {
-        require_level(session, PoolSetting::DiskBalance.feature(), "setting disk-balance").await?;
+        require_level(session, PoolSetting::DiskBalance.feature(), "setting disk-balance or resync-rate")
+            .await?;
     }
     let pool = call!(session.client, PoolServiceClient, set, request).await?;
     let mut sentence = format!(
@@ -151,9 +154,16 @@ async fn set(settings: Vec<Setting>, session: &mut Session) -> Result<(), Failur
         sentence += &format!(", automatic balancing {}", balancing(&pool));
     }
     if sets_disks {
-        sentence += &format!(", disk-balance {}", disk_balance(&pool));
+        sentence += &format!(", disk-balance {}, resync-rate {}", disk_balance(&pool), resync_rate(&pool));
     }
     session.output.changed(&pool, &sentence)
+}
+
+fn resync_rate(pool: &Pool) -> String {
+    match pool.resync_bytes_per_s {
+        0 => "unlimited".to_owned(),
+        rate => format!("{}/s", proto::ByteCount(rate)),
+    }
 }
 
 fn disk_balance(pool: &Pool) -> &'static str {
@@ -248,6 +258,7 @@ impl Object for v1::Pool {
         "CA ENDS",
         "BALANCING",
         "DISK BALANCE",
+        "RESYNC RATE",
         "USABLE SPACE",
     ];
 
@@ -279,6 +290,7 @@ impl Object for v1::Pool {
             timestamp(self.ca_ends_ms),
             balancing(self),
             disk_balance(self).to_owned(),
+            resync_rate(self),
             match self.usable_bytes {
                 0 => String::new(),
                 all => {

@@ -83,6 +83,7 @@ pub fn view(consensus: &Consensus, state: &PoolState) -> v1::Pool {
         balance_interval_ms: state.balancing.interval_ms,
         balance_threshold_percent: state.balancing.threshold_percent,
         disk_balance: pool_state::planner::disks::is_enabled(state),
+        resync_bytes_per_s: state.settings.resync_bytes_per_s,
         usable_bytes,
         usable_free_bytes,
     }
@@ -215,6 +216,7 @@ impl PoolService for PoolApi {
             balance_interval_ms,
             balance_threshold_percent,
             disk_balance,
+            resync_bytes_per_s,
         } = request.into_inner();
         let nbd_policy = (!nbd_listen.is_empty()).then(|| nbd_listen.parse()).transpose();
         let nbd_policy =
@@ -232,11 +234,12 @@ impl PoolService for PoolApi {
             balance_interval_ms,
             balance_threshold_percent,
             disk_balance,
+            resync_bytes_per_s,
         };
         if change == PoolChange::default() {
             return Err(Status::invalid_argument(
                 "no setting is given: name, replicas-default, cpu-overcommit, cpu-profile, scrub-interval, scrub-rate, \
-                 unclaimed-keep, balance-interval, balance-threshold, disk-balance or nbd-listen",
+                 unclaimed-keep, balance-interval, balance-threshold, disk-balance, resync-rate or nbd-listen",
             ));
         }
         let command = Command::Govern(Govern::SetPool(change));

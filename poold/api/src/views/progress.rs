@@ -206,12 +206,15 @@ fn progress(task: &Task, host: HostId, facts: &Facts) -> Option<TaskProgress> {
     if let TaskKind::VolumeScrub { volume } = task.kind {
         let scrub = facts.open(host, volume)?.scrub.as_ref().filter(|scrub| scrub.task_id == task.id.0)?;
         let done_bytes = scrub.checked.saturating_mul(BLOCK_BYTES as u64);
-        let left_ms = scrub.running_ms.saturating_mul(1000 - u64::from(scrub.permille.min(1000)));
+        // The time that all blocks so far would have taken at this owner's rate.
+        let running_ms = scrub.running_ms.saturating_mul(scrub.checked)
+            / scrub.checked.saturating_sub(scrub.resumed).max(1);
+        let left_ms = running_ms.saturating_mul(1000 - u64::from(scrub.permille.min(1000)));
         return Some(TaskProgress {
             permille: scrub.permille,
             done_bytes,
             total_bytes: 0,
-            bytes_per_s: rate(done_bytes, scrub.running_ms),
+            bytes_per_s: rate(done_bytes, running_ms),
             remaining_ms: left_ms.checked_div(u64::from(scrub.permille)),
         });
     }

@@ -6,7 +6,9 @@ use pool_state::PoolState;
 use poold_core::consensus::{ProposeError, ProposeMeta, ReadError};
 use poold_core::context::NodeContext;
 use proto::{Epoch, StoreId, VolumeId};
-use storage::{AttachRefused, Attachment, Authority, BoxFuture, ProposalError, VolumeProposal, VolumeView};
+use storage::{
+    AttachRefused, Attachment, Authority, BoxFuture, ProposalError, ResyncTerms, VolumeProposal, VolumeView,
+};
 use store_adapter::attachments::{Terms, accepted, attachment, refused};
 use tokio::runtime::Handle;
 
@@ -88,6 +90,12 @@ impl PoolAuthority {
 impl Authority for PoolAuthority {
     fn attachment(&self, volume: VolumeId, epoch: Epoch) -> BoxFuture<'_, Result<Attachment, AttachRefused>> {
         Box::pin(self.attach(volume, epoch))
+    }
+
+    fn resync_terms(&self, volume: VolumeId) -> ResyncTerms {
+        let state = self.context.consensus.local();
+        let rank = state.volumes.get(&volume).map_or(usize::MAX, |volume| state.resync_rank(volume));
+        ResyncTerms { rank, bytes_per_s: state.settings.resync_bytes_per_s }
     }
 
     fn propose(&self, proposal: VolumeProposal) -> BoxFuture<'_, Result<VolumeView, ProposalError>> {

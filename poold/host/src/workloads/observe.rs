@@ -3,7 +3,7 @@
 use crate::supervisor::{MigrationStatus, ProcessEnd, ProcessKey, ProcessView};
 use pool_state::{
     reconcile::{ObservedMigration, ObservedProcess, ObservedScrub, ObservedScrubState, VolumesDigest},
-    state::ScrubCounts,
+    state::{ScrubCounts, ScrubCursor},
 };
 use poold_core::addresses::own_addresses;
 use poold_core::convert::record_of_message;
@@ -70,7 +70,11 @@ pub fn scrub(volume: &VolumeStatus) -> Option<ObservedScrub> {
         _ => ObservedScrubState::Failed { problem: scrub.error.clone() },
     };
     let (volume, epoch) = (VolumeId(volume.volume_id), Epoch(volume.epoch));
-    Some(ObservedScrub { volume, epoch, task: TaskId(scrub.task_id), state })
+    let cursors =
+        scrub.cursors.iter().map(|&proto::v1::ScrubCursor { store_id, next_block, checked, repaired }| {
+            ScrubCursor { store: proto::StoreId(store_id), next_block, checked, repaired }
+        });
+    Some(ObservedScrub { volume, epoch, task: TaskId(scrub.task_id), state, cursors: cursors.collect() })
 }
 
 fn migration(status: &MigrationStatus) -> ObservedMigration {

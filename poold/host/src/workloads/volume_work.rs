@@ -8,7 +8,7 @@ use crate::{
 use pool_state::{
     Command, PoolState,
     command::{ScrubEnd, TakenDisk, TransferEnd, VmCommand, VmSnapshotTaken, VolumeCommand},
-    state::{GuestFiles, Position, Scrub, TransferSession, VmSnapshotDisk, VolumeWork},
+    state::{GuestFiles, Position, Scrub, ScrubCursor, TransferSession, VmSnapshotDisk, VolumeWork},
 };
 use proto::{
     Epoch, Sequence, SnapshotId, VmSnapshotId, VolumeId,
@@ -80,11 +80,17 @@ impl Executor {
     ) -> Result<(), ActionError> {
         let (key, machine) = self.owner_of(state, (volume, epoch))?;
         let none = VolumeScrubRequest { volume_id: volume.0, ..VolumeScrubRequest::default() };
+        let record = state.volume(volume)?;
+        let cursors = record.scrub_cursors.iter().filter(|cursor| record.replicas.contains(&cursor.store));
+        let resume = cursors.map(|&ScrubCursor { store, next_block, checked, repaired }| {
+            proto::v1::ScrubCursor { store_id: store.0, next_block, checked, repaired }
+        });
         let request = scrub.map_or(none, |scrub| VolumeScrubRequest {
             volume_id: volume.0,
             task_id: scrub.task.0,
             host_id: scrub.replica.map_or(0, |host| host.0),
             bytes_per_s_max: scrub.bytes_per_s.unwrap_or(0),
+            resume: resume.collect(),
         });
         machine.volume_scrub(request).await?;
         self.supervisor.poke(key);

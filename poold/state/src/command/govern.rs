@@ -118,6 +118,9 @@ pub struct PoolChange {
     pub balance_threshold_percent: Option<u32>,
     #[serde(default, skip_serializing_if = "is_default")]
     pub disk_balance: Option<bool>,
+    /// 0 removes the limit.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub resync_bytes_per_s: Option<u64>,
 }
 
 /// The certificate authority that replaces the current one in a CA rotation.

@@ -2,7 +2,7 @@
 
 use super::{RecoverVolume, ReportInventory};
 use crate::state::{
-    DamageFindings, EpochStart, Position, ScrubCounts, TransferKey, VolumeLimits, VolumeWork,
+    DamageFindings, EpochStart, Position, ScrubCounts, ScrubCursor, TransferKey, VolumeLimits, VolumeWork,
 };
 use serde::{Deserialize, Serialize};
 use types::{
@@ -198,6 +198,8 @@ pub enum VolumeCommand {
     RecordDamage(RecordDamage),
     /// Moves a replica to another store. Returns `Outcome::Task`.
     MoveReplica { volume: VolumeId, from: StoreId, to: MoveTarget },
+    /// Records the progress of a scrub. Returns `Outcome::Volume`.
+    ScrubAdvanced { volume: VolumeId, task: TaskId, cursors: Vec<ScrubCursor> },
 }
 
 /// The stores among which a replica's new place is chosen.

@@ -111,9 +111,10 @@ pub fn moves(
         let replicas =
             movable(state, source.id, now_ms, |volume| used(state.host_of_store(source.id), volume));
         let best = |(index, target): (usize, &Disk)| {
+            let families = families_in(state, target.id);
             let options = replicas.iter().filter(|it| !resting.contains(&it.volume.id));
             let (_, volume) = options
-                .filter_map(|it| Some((peak_after(state, it, source, *target)?, it.volume.id)))
+                .filter_map(|it| Some((peak_after(state, it, source, *target, &families)?, it.volume.id)))
                 .min()?;
             Some((index, volume))
         };
@@ -128,6 +129,17 @@ pub fn moves(
         }
     }
     moves
+}
+
+/// Returns the ancestors of a linked clone. One from before level 6 has only its origin on record.
+fn ancestors_of(state: &PoolState, volume: &Volume) -> impl Iterator<Item = VolumeId> {
+    volume.ancestors.iter().copied().chain(state.origin_of(volume).map(|snapshot| snapshot.volume))
+}
+
+/// Returns the volumes whose descendants find blocks to share in `store`.
+fn families_in(state: &PoolState, store: StoreId) -> BTreeSet<VolumeId> {
+    let here = state.volumes.values().filter(|volume| volume.isr_member(store).is_some());
+    here.flat_map(|volume| ancestors_of(state, volume).chain([volume.id])).collect()
 }
 
 /// A replica, with its own bytes and an upper bound on those that it shares with its ancestors.
@@ -146,9 +158,7 @@ fn movable(
 ) -> Vec<Replica<'_>> {
     let here: Vec<&Volume> =
         state.volumes.values().filter(|volume| volume.replicas.contains(&store)).collect();
-    let parents = here.iter().filter_map(|volume| Some(state.origin_of(volume)?.volume));
-    let origins: BTreeSet<VolumeId> =
-        here.iter().flat_map(|volume| &volume.ancestors).copied().chain(parents).collect();
+    let origins: BTreeSet<VolumeId> = here.iter().flat_map(|volume| ancestors_of(state, volume)).collect();
     let free = here.iter().filter(|volume| {
         !origins.contains(&volume.id)
             && volume.scrub.is_none()
@@ -168,13 +178,19 @@ fn movable(
 
 /// Returns the higher usage of the two disks after a move, and then the bytes left on the source; `None` if the move is
 /// impossible or gains nothing.
-fn peak_after(state: &PoolState, replica: &Replica<'_>, source: Disk, target: Disk) -> Option<(u64, u64)> {
+fn peak_after(
+    state: &PoolState,
+    replica: &Replica<'_>,
+    source: Disk,
+    target: Disk,
+    families: &BTreeSet<VolumeId>,
+) -> Option<(u64, u64)> {
     let Replica { volume, own, shared } = *replica;
     let is_too_small = state.outgrows(volume.size, target.id) && !state.outgrows(volume.size, source.id);
     if is_too_small || state.target_obstacle(volume, source.id, target.id).is_some() {
         return None;
     }
-    let added = own + if state.relative_at(volume, target.id).is_some() { 0 } else { shared };
+    let added = own + if ancestors_of(state, volume).any(|id| families.contains(&id)) { 0 } else { shared };
     let (from, to) = (
         source.with_used(source.space.used.0.saturating_sub(own)),
         target.with_used(target.space.used.0 + added),

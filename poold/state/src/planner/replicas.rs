@@ -76,13 +76,9 @@ impl Draft {
         self.least_redundant_first(self.unsettled().filter(may_change))
     }
 
-    /// Orders volumes for repair: those that lack replicas, by the number that they have left, and then the others.
     fn least_redundant_first<'a>(&self, volumes: impl Iterator<Item = &'a Volume>) -> Vec<VolumeId> {
         let mut volumes: Vec<&Volume> = volumes.collect();
-        volumes.sort_by_cached_key(|volume| {
-            let serving = self.state.serving_members(volume).count();
-            if serving < volume.replicas_wanted as usize { serving } else { usize::MAX }
-        });
+        volumes.sort_by_cached_key(|volume| self.state.resync_rank(volume));
         volumes.into_iter().map(|volume| volume.id).collect()
     }
 

@@ -3,7 +3,8 @@
 use crate::{
     command::LastSequence,
     state::{
-        CertificateFingerprint, ContainerStatus, MigrationRecord, PoolState, ScrubCounts, StoredDisk, Vm,
+        CertificateFingerprint, ContainerStatus, MigrationRecord, PoolState, ScrubCounts, ScrubCursor,
+        StoredDisk, Vm,
     },
 };
 use types::{
@@ -99,6 +100,7 @@ pub struct ObservedScrub {
     /// The task that requested the scrub.
     pub task: TaskId,
     pub state: ObservedScrubState,
+    pub cursors: Vec<ScrubCursor>,
 }
 
 /// The progress or result of a scrub.

@@ -6,10 +6,14 @@ use super::{
 };
 use crate::{
     command::{Command, ScrubEnd, TransferEnd, VolumeCommand},
-    state::{PoolState, TransferKey, TransferPurpose, TransferSession, VmSnapshot, Volume},
+    features::Feature,
+    state::{PoolState, ScrubCursor, TransferKey, TransferPurpose, TransferSession, VmSnapshot, Volume},
 };
 use std::collections::BTreeSet;
-use types::{HostId, ProcessKey};
+use types::{HostId, ProcessKey, limits::BLOCK_BYTES};
+
+/// Each record of a scrub's progress is a Raft entry. One is due after a sixteenth of the volume, within these bounds.
+const SCRUB_STEP_BYTES: [u64; 2] = [4 << 20, 4 << 30];
 
 /// Returns the volumes that a running process of this host has open.
 fn owned_by(state: &PoolState, me: HostId) -> impl Iterator<Item = &Volume> {
@@ -60,7 +64,7 @@ pub fn reconcile_scrubs(state: &PoolState, me: HostId, observed: &[ObservedScrub
             (None, _) => None,
             (Some(scrub), Some(seen)) if seen.task == scrub.task => {
                 let end = match &seen.state {
-                    ObservedScrubState::Running => return None,
+                    ObservedScrubState::Running => return scrub_progress(state, volume, seen),
                     ObservedScrubState::Done(counts) => ScrubEnd::Done(*counts),
                     ObservedScrubState::Failed { problem } => ScrubEnd::Failed { problem: problem.clone() },
                 };
@@ -71,6 +75,23 @@ pub fn reconcile_scrubs(state: &PoolState, me: HostId, observed: &[ObservedScrub
         }
     };
     owned_by(state, me).filter_map(action).collect()
+}
+
+fn scrub_progress(state: &PoolState, volume: &Volume, seen: &ObservedScrub) -> Option<HostAction> {
+    let step = (volume.size.0 / 16).clamp(SCRUB_STEP_BYTES[0], SCRUB_STEP_BYTES[1]) / BLOCK_BYTES as u64;
+    let has_advanced = |cursor: &ScrubCursor| {
+        let recorded =
+            volume.scrub_cursors.iter().find(|it| it.store == cursor.store).map_or(0, |it| it.checked);
+        volume.replicas.contains(&cursor.store) && cursor.checked.saturating_sub(recorded) >= step
+    };
+    (state.has_feature(Feature::ScrubCursors) && seen.cursors.iter().any(has_advanced)).then(|| {
+        let report = VolumeCommand::ScrubAdvanced {
+            volume: volume.id,
+            task: seen.task,
+            cursors: seen.cursors.clone(),
+        };
+        HostAction::Report(report.into())
+    })
 }
 
 /// Reports this host's import and export sessions as failed if they are not in `known`, which means that the daemon has

@@ -86,7 +86,7 @@ pub use volume::inventory::{CopyCondition, InventoryReplica, InventoryStore, Rep
 pub use volume::lost_found::{UnclaimedCopy, UnclaimedData};
 pub(crate) use volume::record::is_same_log;
 pub use volume::record::{EpochStart, Holder, IsrMember, ReplicaMove, Volume, VolumeLimits, VolumeOwner};
-pub use volume::scrub::{Scrub, ScrubCounts, ScrubRecord};
+pub use volume::scrub::{Scrub, ScrubCounts, ScrubCursor, ScrubRecord};
 pub use volume::service::{
     NbdExport, ServiceWanted, TransferKey, TransferPurpose, TransferSession, VolumeService,
 };
@@ -255,6 +255,9 @@ pub struct Settings {
     pub scrub_interval_ms: u64,
     /// Rate in bytes per second at which a periodic scrub reads each replica.
     pub scrub_bytes_per_s: u64,
+    /// Rate limit for the resyncs to each disk; 0 for none.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub resync_bytes_per_s: u64,
     /// Retention of lost-found data; 0 keeps it forever, and `None` selects the default.
     #[serde(default, skip_serializing_if = "is_default")]
     pub unclaimed_keep_ms: Option<u64>,

@@ -1,13 +1,13 @@
 //! Scrub jobs: at most one per volume of the process, each belonging to a task of the pool.
 //!
 //! The daemon repeats its request until it sees the scrub end, so a restarted daemon finds the scrub in progress. A
-//! scrub ends with the process, and the volume's next owner starts it from the beginning.
+//! scrub ends with the process, and the volume's next owner continues at the cursors that the pool has recorded.
 
-use proto::{HostId, v1};
+use proto::{BlockIndex, HostId, StoreId, v1};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
-use storage::owner::{ScrubOptions, ScrubProgress, VolumeHandle};
+use storage::owner::{ScrubCursor, ScrubOptions, ScrubProgress, VolumeHandle};
 use tokio_util::task::AbortOnDropHandle;
 
 /// Number of bytes that a scrub checks between two pauses.
@@ -35,6 +35,7 @@ impl Job {
         let started = v1::ScrubStatus {
             task_id: request.task_id,
             state: "running".to_owned(),
+            resumed: request.resume.iter().map(|cursor| cursor.checked).sum(),
             ..v1::ScrubStatus::default()
         };
         let status = Arc::new(Mutex::new(started));
@@ -42,9 +43,14 @@ impl Job {
         let options = ScrubOptions {
             store: (request.host_id != 0).then_some(HostId(request.host_id).into()),
             pace: pace(request.bytes_per_s_max),
+            resume: request.resume.iter().map(decode_cursor).collect(),
         };
         let work = async move {
-            let note = |now: ScrubProgress| put(&mut lock(&seen), now, begun);
+            let note = |now: ScrubProgress, cursors: &[ScrubCursor]| {
+                let mut status = lock(&seen);
+                put(&mut status, now, begun);
+                status.cursors = cursors.iter().map(encode_cursor).collect();
+            };
             let ended = volume.scrub(options, note).await;
             let mut status = lock(&seen);
             match ended {
@@ -69,6 +75,16 @@ impl Job {
         }
         status
     }
+}
+
+fn decode_cursor(
+    &v1::ScrubCursor { store_id, next_block, checked, repaired }: &v1::ScrubCursor,
+) -> ScrubCursor {
+    ScrubCursor { store: StoreId(store_id), next: BlockIndex(next_block), checked, repaired }
+}
+
+fn encode_cursor(&ScrubCursor { store, next, checked, repaired }: &ScrubCursor) -> v1::ScrubCursor {
+    v1::ScrubCursor { store_id: store.0, next_block: next.0, checked, repaired }
 }
 
 fn put(status: &mut v1::ScrubStatus, now: ScrubProgress, begun: Instant) {

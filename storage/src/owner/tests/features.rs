@@ -80,14 +80,14 @@ async fn a_damaged_block_is_read_elsewhere_and_put_back() {
     assert_eq!(cluster.content(0)[1], Some(block(0xa1)));
     // Damage a replica that reads don't use; a scrub must still find and repair the block.
     assert_eq!(cluster.damage(2, &block(0xb2)), 1);
-    let found = volume.scrub(ScrubOptions::default(), |_| {}).await.unwrap();
+    let found = volume.scrub(ScrubOptions::default(), |_, _| {}).await.unwrap();
     assert_eq!((found.checked, found.damaged, found.repaired, found.permille), (6, 1, 1, 1000));
-    let found = volume.scrub(ScrubOptions::default(), |_| {}).await.unwrap();
+    let found = volume.scrub(ScrubOptions::default(), |_, _| {}).await.unwrap();
     assert_eq!((found.checked, found.damaged), (6, 0));
     let one = ScrubOptions { store: Some(store(1)), ..ScrubOptions::default() };
-    assert_eq!(volume.scrub(one, |_| {}).await.unwrap().checked, 2);
+    assert_eq!(volume.scrub(one, |_, _| {}).await.unwrap().checked, 2);
     let nobody = ScrubOptions { store: Some(StoreId(9)), ..ScrubOptions::default() };
-    assert_eq!(volume.scrub(nobody, |_| {}).await, Err(VolumeError::NoReplica { store: StoreId(9) }));
+    assert_eq!(volume.scrub(nobody, |_, _| {}).await, Err(VolumeError::NoReplica { store: StoreId(9) }));
     // Check the usage counters: a replica stores two blocks, and the volume has counted two writes.
     assert_eq!(cluster.used_bytes(0), 2 * BLOCK_BYTES as u64);
     let io = volume.io();

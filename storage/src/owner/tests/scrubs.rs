@@ -18,8 +18,8 @@ async fn scrubbing(
     }
     assert_eq!(cluster.damage(2, &block(0xa1)), 1);
     let (scrubbed, (steps, mut seen)) = (volume.clone(), watch::channel(()));
-    let options = ScrubOptions { store: None, pace: Duration::from_millis(500) };
-    let scrub = tokio::spawn(async move { scrubbed.scrub(options, |_| steps.send_replace(())).await });
+    let options = ScrubOptions { pace: Duration::from_millis(500), ..ScrubOptions::default() };
+    let scrub = tokio::spawn(async move { scrubbed.scrub(options, |_, _| steps.send_replace(())).await });
     seen.changed().await.unwrap();
     (volume, scrub)
 }
@@ -44,4 +44,19 @@ async fn a_scrub_fails_if_a_replica_stays_away() {
     let (_volume, scrub) = scrubbing(&cluster).await;
     cluster.down(2).await;
     assert_eq!(scrub.await.unwrap(), Err(VolumeError::ScrubIncomplete { store: store(2) }));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_resumed_scrub_finds_unrepaired_damage_again_and_reads_a_new_replica_in_full() {
+    let cluster = Cluster::start().await;
+    let (volume, scrub) = scrubbing(&cluster).await;
+    scrub.abort();
+    volume.write(at(1000), block(0xb2)).await.unwrap();
+    volume.flush().await.unwrap();
+    assert!((0..3).all(|replica| cluster.damage(replica, &block(0xb2)) == 1));
+    let mut resume = Vec::new();
+    volume.scrub(ScrubOptions::default(), |_, cursors| resume = cursors[..2].to_vec()).await.unwrap();
+    assert!(resume.iter().all(|cursor| (1..=1000).contains(&cursor.next.0)), "{resume:?}");
+    let found = volume.scrub(ScrubOptions { resume, ..ScrubOptions::default() }, |_, _| {}).await.unwrap();
+    assert_eq!((found.checked, found.damaged, found.repaired), (3 * (BLOCKS + 1), 3, 0));
 }

@@ -5,6 +5,7 @@ mod exports;
 mod image_files;
 mod moves;
 mod nbd;
+mod resync_order;
 mod resyncs;
 mod scrub;
 mod segments;

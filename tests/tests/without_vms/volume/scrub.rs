@@ -82,3 +82,25 @@ fn what_is_damaged_everywhere_fails_the_scrub_and_is_said() -> Result<()> {
     pool.json(&["volume", "scrub", "data"])?;
     Ok(())
 }
+
+#[test]
+fn a_scrub_continues_under_the_next_owner() -> Result<()> {
+    let _turn = in_turn();
+    let pool = Pool::builder().hosts(2).timing(Timing::Fast).start()?;
+    pool.create_volume("data", "24MiB", 2)?;
+    qemu_io(
+        &pool.serve_nbd("data", "h1")?,
+        &["write -P 0x11 0 1M", "write -P 0x22 1M 22M", "write -P 0x33 23M 1M", "flush"],
+    )?;
+    flip_bits(pool.host(1), 0x11, 2)?;
+    flip_bits(pool.host(1), 0x33, 1)?;
+    pool.json(&["volume", "scrub", "data", "--rate", "2MiB", "--async"])?;
+    let show = || pool.json(&["volume", "show", "data"]);
+    wait_for(PATIENCE, "half of the scrub", || Ok(show()?["scrub"]["percent"].as_f64() >= Some(50.0)))?;
+    pool.host(0).volume_processes().into_iter().try_for_each(|owner| owner.kill9())?;
+    wait_for(PATIENCE, "the end of the scrub", || Ok(!show()?["last_scrub"].is_null()))?;
+    // A scrub that started over would not know of the first two repairs.
+    let last = &show()?["last_scrub"];
+    assert_eq!((&last["checked"], &last["repaired"]), (&(2 * 24 * 256).into(), &3.into()));
+    Ok(())
+}

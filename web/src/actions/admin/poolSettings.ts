@@ -17,6 +17,10 @@ export interface Draft {
   /** A duration, or `never`. */
   scrubInterval: string;
   scrubRate: string;
+  /** A rate, or `unlimited`. */
+  resyncRate: string;
+  /** `on` or `off`. */
+  diskBalance: string;
   /** Retention of lost-found data: a duration, or `never`. */
   unclaimedKeep: string;
   /** Where operators may serve NBD: `any`, `none`, or a directory, a port range or both. */
@@ -28,9 +32,12 @@ export interface Draft {
 }
 
 const NEVER = "never";
+const UNLIMITED = "unlimited";
 
 const timeText = (ms: number | bigint): string => (Number(ms) === 0 ? NEVER : span(ms));
 const timeOf = (text: string): number | undefined => (text.trim() === NEVER ? 0 : parseSpan(text));
+const limitOf = (text: string): bigint | undefined =>
+  text.trim() === UNLIMITED ? 0n : parseRate(text) || undefined;
 
 export const draftOf = (pool: Pool): Draft => ({
   name: pool.name,
@@ -39,6 +46,8 @@ export const draftOf = (pool: Pool): Draft => ({
   cpuProfile: pool.cpuProfile,
   scrubInterval: timeText(pool.scrubIntervalMs),
   scrubRate: rate(pool.scrubBytesPerS),
+  resyncRate: pool.resyncBytesPerS ? rate(pool.resyncBytesPerS) : UNLIMITED,
+  diskBalance: pool.diskBalance ? "on" : "off",
   unclaimedKeep: timeText(pool.unclaimedKeepMs),
   nbdListen: pool.nbdListen,
   balanceInterval: timeText(pool.balanceIntervalMs),
@@ -59,6 +68,8 @@ export function fieldErrorsOf(changes: Partial<Draft>): Partial<Draft> {
   if (scrubRate !== undefined && !parseRate(scrubRate))
     fieldErrors.scrubRate = "Enter a rate, such as 64 MiB/s";
   if (unclaimedKeep !== undefined && timeOf(unclaimedKeep) === undefined) fieldErrors.unclaimedKeep = time;
+  if (changes.resyncRate !== undefined && limitOf(changes.resyncRate) === undefined)
+    fieldErrors.resyncRate = "Enter a rate, such as 200 MiB/s, or “unlimited”";
   if (changes.nbdListen?.trim() === "")
     fieldErrors.nbdListen = "Enter “any”, “none”, or a directory, a port range or both";
   const { balanceInterval, balanceThreshold } = changes;
@@ -81,6 +92,8 @@ export async function set(changes: Partial<Draft>, meta: Meta): Promise<ActionRe
     ...(cpuProfile !== undefined && { cpuProfile }),
     ...(scrubInterval !== undefined && { scrubIntervalMs: BigInt(timeOf(scrubInterval) ?? 0) }),
     ...(scrubRate !== undefined && { scrubBytesPerS: parseRate(scrubRate) ?? 0n }),
+    ...(changes.resyncRate !== undefined && { resyncBytesPerS: limitOf(changes.resyncRate) ?? 0n }),
+    ...(changes.diskBalance !== undefined && { diskBalance: changes.diskBalance === "on" }),
     ...(unclaimedKeep !== undefined && { unclaimedKeepMs: BigInt(timeOf(unclaimedKeep) ?? 0) }),
     ...(balanceInterval !== undefined && { balanceIntervalMs: BigInt(timeOf(balanceInterval) ?? 0) }),
     ...(balanceThreshold !== undefined && { balanceThresholdPercent: Number(balanceThreshold) }),
@@ -95,6 +108,8 @@ const KEYS: Record<keyof Draft, string> = {
   cpuProfile: "cpu-profile",
   scrubInterval: "scrub-interval",
   scrubRate: "scrub-rate",
+  resyncRate: "resync-rate",
+  diskBalance: "disk-balance",
   unclaimedKeep: "unclaimed-keep",
   nbdListen: "nbd-listen",
   balanceInterval: "balance-interval",
@@ -107,7 +122,8 @@ export function commandOf(changes: Partial<Draft>): string[] {
 }
 
 function word(key: keyof Draft, value: string): string {
-  if (key === "scrubRate") return mib(parseRate(value) ?? 0n);
+  if (key === "resyncRate" && limitOf(value) === 0n) return UNLIMITED;
+  if (key === "scrubRate" || key === "resyncRate") return mib(parseRate(value) ?? 0n);
   if (key === "scrubInterval" || key === "unclaimedKeep" || key === "balanceInterval")
     return timeText(timeOf(value) ?? 0);
   return value;

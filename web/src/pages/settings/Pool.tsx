@@ -91,6 +91,14 @@ function EditDialog({ pool, onClose }: { pool: PoolRow; onClose: () => void }) {
             />
             <TextField label="Scrub rate" hint="Per replica." {...field("scrubRate")} />
           </div>
+          <div className="sizes">
+            <TextField label="Resync rate" hint="Per disk, or “unlimited”." {...field("resyncRate")} />
+            <Select
+              label="Disk balancing"
+              options={["on", "off"].map(value => ({ value, label: value }))}
+              {...field("diskBalance")}
+            />
+          </div>
           <TextField
             label="Lost-found retention"
             hint="How long data that belongs to no volume is kept. For example, 28d, or “never” to disable deletion."

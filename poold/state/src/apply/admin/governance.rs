@@ -183,6 +183,15 @@ impl Change<'_> {
             self.state.settings.nbd_policy = policy.clone();
             descriptions.push(format!("nbd-listen is {policy}"));
         }
+        if let Some(rate) = change.resync_bytes_per_s {
+            descriptions.push(if rate == 0 {
+                "resync-rate is unlimited".to_owned()
+            } else {
+                check_setting(Field::Bandwidth, rate, PoolSetting::ResyncRate.range())?;
+                format!("resync-rate is {} per second", ByteCount(rate))
+            });
+            self.state.settings.resync_bytes_per_s = rate;
+        }
         if let Some(is_on) = change.disk_balance {
             self.state.balancing.skips_disks = !is_on;
             descriptions.push(format!("disk-balance is {}", if is_on { "on" } else { "off" }));

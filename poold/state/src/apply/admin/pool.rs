@@ -39,6 +39,7 @@ impl Change<'_> {
             cpu_profile: CpuProfile::default(),
             scrub_interval_ms: SCRUB_INTERVAL_MS,
             scrub_bytes_per_s: SCRUB_BYTES_PER_S,
+            resync_bytes_per_s: 0,
             unclaimed_keep_ms: None,
             ca_end_warned_ms: None,
             oidc: None,

@@ -55,6 +55,9 @@ impl Change<'_> {
             VolumeCommand::ScrubVolume { volume, replica, bytes_per_s } => {
                 self.scrub_volume(*volume, *replica, *bytes_per_s)
             }
+            VolumeCommand::ScrubAdvanced { volume, task, cursors } => {
+                self.advance_scrub(*volume, *task, cursors)
+            }
             VolumeCommand::VolumeScrubbed { volume, epoch, task, end } => {
                 self.volume_scrubbed((*volume, *epoch), *task, end)
             }
@@ -108,6 +111,7 @@ pub(crate) fn volume_feature(command: &VolumeCommand) -> Feature {
             Feature::FurthestCopies
         }
         VolumeCommand::RecordDamage(_) => Feature::DamageReports,
+        VolumeCommand::ScrubAdvanced { .. } => Feature::ScrubCursors,
         VolumeCommand::MoveReplica { .. } => Feature::ReplicaMoves,
         _ => Feature::Base,
     }

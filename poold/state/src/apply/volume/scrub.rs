@@ -6,7 +6,9 @@ use crate::{
     limits::{PLANNED_WORK_MS, SCRUB_BYTES_PER_S, SCRUB_PATIENCE},
     outcome::Outcome,
     rejection::{Field, Rejection, VolumeRejection, check_setting},
-    state::{EventKind, PoolState, Scrub, ScrubCounts, ScrubRecord, TaskKind, TaskState, Volume},
+    state::{
+        EventKind, PoolState, Scrub, ScrubCounts, ScrubCursor, ScrubRecord, TaskKind, TaskState, Volume,
+    },
 };
 use std::collections::BTreeSet;
 use types::{Epoch, HostId, StoreId, TaskId, VolumeId, settings::PoolSetting};
@@ -75,9 +77,29 @@ impl Change<'_> {
         let reads_s = volume.size.0.saturating_mul(layers) / bytes_per_s.unwrap_or(SCRUB_BYTES_PER_S);
         let ms = PLANNED_WORK_MS.saturating_add(reads_s.saturating_mul(1000 * SCRUB_PATIENCE));
         let object = format!("volume {}", volume.name);
+        // A periodic scrub continues an unfinished one. An operator expects that all data is read now.
+        let settings = &self.state.settings;
+        let is_periodic = (replica, bytes_per_s) == (None, Some(settings.scrub_bytes_per_s))
+            && (1..=self.time_ms.saturating_sub(volume.scrub_from_ms)).contains(&settings.scrub_interval_ms);
+        let mut cursors = volume.scrub_cursors.clone();
+        cursors.retain(|cursor| {
+            is_periodic && self.state.serving_members(volume).any(|it| it.store == cursor.store)
+        });
         let task = self.create_pool_task(TaskKind::VolumeScrub { volume: id }, object, ms);
-        self.volume_mut(id)?.scrub = Some(Scrub { task, replica: store, bytes_per_s });
+        let volume = self.volume_mut(id)?;
+        (volume.scrub, volume.scrub_cursors) = (Some(Scrub { task, replica: store, bytes_per_s }), cursors);
         Ok(Outcome::Task(task))
+    }
+
+    /// Records a scrub's progress. A late report of a former owner is true as well.
+    pub(crate) fn advance_scrub(&mut self, id: VolumeId, task: TaskId, cursors: &[ScrubCursor]) -> Applied {
+        let volume = self.volume_mut(id)?;
+        if volume.scrub.is_none_or(|scrub| scrub.task != task) {
+            return Err(Rejection::Volume(VolumeRejection::WorkNotWanted { volume: volume.name.clone() }));
+        }
+        let cursor = |store: &StoreId| cursors.iter().copied().find(|cursor| cursor.store == *store);
+        volume.scrub_cursors = volume.replicas.iter().filter_map(cursor).collect();
+        Ok(Outcome::Volume(id))
     }
 
     /// Records the result of a scrub. Unrepaired damage fails the task, so that the operator learns of it immediately.
@@ -106,6 +128,7 @@ impl Change<'_> {
         let ScrubCounts { checked, damaged, repaired } = counts;
         let ended_ms = self.time_ms;
         let volume = self.volume_mut(id)?;
+        volume.scrub_cursors.clear();
         volume.last_scrub = Some(ScrubRecord { task, ended_ms, counts });
         if counts.left() == 0 {
             // No damage is left, so clear the volume's damage record, unless this scrub created it. Such a record may

@@ -1,7 +1,7 @@
 //! Volumes: replica sets, in-sync sets and epochs.
 
 use crate::state::metadata::Metadata;
-use crate::state::{DamageRecord, Rewriting, Scrub, ScrubRecord, VolumeService};
+use crate::state::{DamageRecord, Rewriting, Scrub, ScrubCursor, ScrubRecord, VolumeService};
 use crate::{form::is_default, limits::EPOCH_HISTORY_MAX};
 use serde::{Deserialize, Serialize};
 use types::{
@@ -107,6 +107,9 @@ pub struct Volume {
     pub known_empty: bool,
     #[serde(default, skip_serializing_if = "is_default")]
     pub moving: Option<ReplicaMove>,
+    /// The progress of the running scrub, or of the last one if that did not finish.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub scrub_cursors: Vec<ScrubCursor>,
 }
 
 /// A running move of a replica. Both stores are among the volume's replicas, but `to` does not count toward their number.
@@ -162,6 +165,7 @@ impl Volume {
             damage: None,
             known_empty: false,
             moving: None,
+            scrub_cursors: Vec::new(),
             metadata: Default::default(),
         }
     }

@@ -4,8 +4,7 @@
 //!  ScrubVolume, or it is due ─▶ Scrub ── VolumeScrubbed ─▶ ScrubRecord
 //!                                 └── cancelled, too late, failed ─▶ (as before)
 //! ```
-//! The volume's owner runs the scrub in the background. If the owner dies, the next owner restarts it from the
-//! beginning.
+//! The volume's owner runs the scrub in the background. The next owner continues at the recorded cursors.
 
 use serde::{Deserialize, Serialize};
 use types::{StoreId, TaskId};
@@ -19,6 +18,15 @@ pub struct Scrub {
     pub replica: Option<StoreId>,
     /// Read rate limit per replica in bytes per second; `None` for no limit.
     pub bytes_per_s: Option<u64>,
+}
+
+/// The part of a replica that a scrub has found intact or repaired: all blocks before `next_block`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ScrubCursor {
+    pub store: StoreId,
+    pub next_block: u64,
+    pub checked: u64,
+    pub repaired: u64,
 }
 
 /// The block counts that a scrub reports.

@@ -12,6 +12,7 @@
 //! Invariant: a source holds all writes up to the point where live writes began, and stays in sync while it is being
 //! read.
 
+mod forecast;
 mod rescue;
 mod resume;
 #[cfg(test)]
@@ -48,6 +49,8 @@ pub enum SyncRequestKind {
     Changed,
     /// Lists changed blocks as `Changed` does, but ahead of the copying, just to count how many remain.
     Count,
+    /// Counts the blocks of a later pass.
+    Forecast,
     Fetch(BlockRun),
     Copy(BlockRun),
     Complete,
@@ -135,6 +138,7 @@ pub struct Resync {
     voided: ListCursor,
     changed: ListCursor,
     count: ListCursor,
+    forecast: forecast::Forecast,
     /// Blocks to copy in the resync's current pass.
     copies: CopyQueue,
     /// Blocks that are fetched individually because a source hit damaged data.
@@ -165,6 +169,7 @@ impl Resync {
             voided: ListCursor::default(),
             changed: ListCursor::default(),
             count: ListCursor::default(),
+            forecast: forecast::Forecast::default(),
             copies: CopyQueue::default(),
             rescues: Rescues::default(),
             begun: now,
@@ -259,14 +264,15 @@ impl Resync {
 
     /// Returns the progress of the resync.
     pub fn status(&self, store: StoreId, now: Duration) -> ResyncStatus {
-        let is_last = self.passes.is_empty() && self.pass.view == View::Live;
-        let counted = is_last
-            && match self.stage {
-                Stage::Copying => self.voided.done && self.count.done,
-                Stage::Completing { .. } => true,
-                _ => false,
-            };
-        let left = self.copies.left();
+        let is_counted = match self.stage {
+            Stage::Copying => self.voided.done && self.count.done,
+            Stage::Freezing { .. } | Stage::Completing { .. } => true,
+            _ => false,
+        };
+        let all = self
+            .forecast()
+            .and_then(|(later, current)| Some(later + is_counted.then(|| self.copies.left()).or(current)?));
+        let (left, counted) = (all.unwrap_or(self.copies.left()), all.is_some());
         ResyncStatus { store, copied: self.copied, left, counted, running: now.saturating_sub(self.begun) }
     }
 
@@ -321,6 +327,7 @@ impl Resync {
         self.source = source;
         self.changed.asked = false;
         self.count.asked = false;
+        self.forecast.cursor.asked = false;
         self.copies.source_is_gone();
     }
 
@@ -358,7 +365,7 @@ impl Resync {
             self.count.asked = true;
             return Some(self.list_changed(whom, SyncRequestKind::Count, self.count.from));
         }
-        let next = self.copies.fetch_next()?;
+        let Some(next) = self.copies.fetch_next() else { return self.next_forecast(whom) };
         let request = Request::Fetch { id, view: self.pass.view, first: next.first, count: next.count };
         Some(SyncRequest { recipient: whom, ask: SyncRequestKind::Fetch(next), request, data: Bytes::new() })
     }
@@ -416,6 +423,7 @@ impl Resync {
             // An older replica refuses both, and its resyncs start over.
             (SyncRequestKind::GetBookmark, _) => self.forget_next(),
             (SyncRequestKind::SetBookmark, _) => {}
+            (SyncRequestKind::Forecast, answer) => self.forecast.answered(answer),
             (_, Answer::Blocks { blocks, full }) if self.expects_list(ask, &blocks) => {
                 self.listed(ask, blocks, full)
             }

@@ -7,7 +7,7 @@ use crate::{
     fixture::Pool,
     planner::{LeaderView, plan},
     reconcile::{HostAction, ObservedScrub, ObservedScrubState, reconcile_scrubs},
-    state::{ScrubCounts, TaskState},
+    state::{ScrubCounts, ScrubCursor, TaskState},
 };
 use types::{HostId, StoreId, TaskId, VolumeId};
 
@@ -22,7 +22,13 @@ fn planned(pool: &Pool) -> Vec<Command> {
 }
 
 fn seen(pool: &Pool, volume: VolumeId, task: TaskId, state: ObservedScrubState) -> ObservedScrub {
-    ObservedScrub { volume, epoch: pool.state.volume(volume).unwrap().epoch, task, state }
+    ObservedScrub {
+        volume,
+        epoch: pool.state.volume(volume).unwrap().epoch,
+        task,
+        state,
+        cursors: Vec::new(),
+    }
 }
 
 #[test]
@@ -106,4 +112,27 @@ fn volumes_are_scrubbed_by_themselves_and_no_disk_for_two_at_a_time() {
     assert_eq!(scrubs(&pool), [second]);
     pool.state.settings.scrub_interval_ms = 0;
     assert_eq!(scrubs(&pool), [], "switched off");
+}
+
+#[test]
+fn only_a_periodic_scrub_at_level_7_continues_an_unfinished_one() {
+    for (level, is_periodic, kept) in [(7, true, 1), (7, false, 0), (6, true, 0)] {
+        let mut pool = Pool::at_level(3, level);
+        let volume = pool.volume("data");
+        pool.now_ms += pool.state.settings.scrub_interval_ms;
+        let task = scrub(&mut pool, volume, None);
+        open(&mut pool, volume);
+        let owner = pool.state.volumes[&volume].owner.unwrap().host;
+        let cursors = vec![ScrubCursor { store: owner.into(), next_block: 9, checked: 1 << 20, repaired: 0 }];
+        let running = [ObservedScrub { cursors, ..seen(&pool, volume, task, ObservedScrubState::Running) }];
+        if let [HostAction::Report(report)] = &reconcile_scrubs(&pool.state, owner, &running)[..] {
+            pool.accept(report.clone());
+        }
+        assert_eq!(reconcile_scrubs(&pool.state, owner, &running), []);
+        let end = ScrubEnd::Failed { problem: "a replica is away".into() };
+        pool.accept(VolumeCommand::VolumeScrubbed { volume, epoch: running[0].epoch, task, end }.into());
+        let bytes_per_s = is_periodic.then_some(pool.state.settings.scrub_bytes_per_s);
+        pool.accept(VolumeCommand::ScrubVolume { volume, replica: None, bytes_per_s }.into());
+        assert_eq!(pool.state.volumes[&volume].scrub_cursors.len(), kept);
+    }
 }
