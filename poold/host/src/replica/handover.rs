@@ -7,19 +7,16 @@
 //! A restarted daemon forgets its refusal. Should the target then run, the source finds that out from the replicas and
 //! fences it.
 
-use pool_state::state::{Impairment, Migration};
+use pool_state::state::Migration;
 use pool_state::{PoolState, command::MigrationCommand};
 use poold_core::context::NodeContext;
 use proto::{Epoch, MigrationId, StoreId, VolumeId};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-const INTERVAL: Duration = Duration::from_millis(500);
-
-/// Number of intervals in which the target must attach. Only those with a quorum count, so that the target can have
-/// learned of the commit.
-const INTERVALS_MAX: u32 = 6;
+/// Only intervals with a quorum count as waiting time, so that the target can have learned of the commit.
+const INTERVAL_MS: u64 = 500;
 
 /// This host's decision on the target of each committed migration. Clones share their state.
 #[derive(Clone, Default)]
@@ -57,30 +54,37 @@ impl Handovers {
                 .filter(|it| it.target != context.host && state.obstacle_of_reclaim(it).is_none());
             all.map(|it| it.id).collect()
         };
-        while states.wait_for(|state| !pending(state).is_empty()).await.is_ok() {
-            tokio::time::sleep(INTERVAL).await;
+        // The running migrations whose target has been the leader.
+        let mut led = BTreeSet::new();
+        loop {
+            let is_due = |state: &Arc<PoolState>| {
+                let leader = context.consensus.leader();
+                let all =
+                    state.running_migrations().filter(|it| Some(it.target) == leader || led.contains(&it.id));
+                led = all.map(|it| it.id).collect();
+                !pending(state).is_empty()
+            };
+            if states.wait_for(is_due).await.is_err() {
+                return;
+            }
+            tokio::time::sleep(Duration::from_millis(INTERVAL_MS)).await;
             let Ok(state) = context.consensus.read_linearizable().await else { continue };
             intervals = pending(&state)
                 .into_iter()
                 .map(|id| (id, intervals.get(&id).map_or(1, |count| count + 1)))
                 .collect();
-            let overdue: Vec<_> = intervals
-                .iter()
-                .filter(|(_, count)| **count >= INTERVALS_MAX)
-                .filter_map(|(id, _)| state.migrations.get(id))
-                .collect();
-            for migration in overdue {
-                // A third host may be the one with the broken link, so it needs the leader's evidence as well.
-                let may_report = migration.source == context.host
-                    || !state.is_responsive(migration.target)
-                    || state.is_impaired(migration.target, Impairment::LogLags);
+            for (id, count) in &intervals {
+                let Some(migration) = state.migrations.get(id) else { continue };
+                let is_deposed = led.contains(id) && context.consensus.leader() != Some(migration.target);
+                let timeout_ms = state.handover_timeout_ms(migration, context.host, is_deposed);
+                let is_overdue = timeout_ms.is_some_and(|ms| count * INTERVAL_MS >= ms);
                 let is_untouched =
                     migration.handed.iter().filter_map(|it| state.volumes.get(&it.volume)).any(|volume| {
                         state
                             .serving_members(volume)
                             .any(|it| promised(it.store, volume.id).is_some_and(|epoch| epoch < volume.epoch))
                     });
-                if may_report && is_untouched && self.refuse(migration.id) {
+                if is_overdue && is_untouched && self.refuse(migration.id) {
                     tracing::warn!(migration = %migration.id, "the target does not take over; returning the VM");
                     context
                         .report(MigrationCommand::MigrationReclaim { migration: migration.id }.into())

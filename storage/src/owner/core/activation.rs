@@ -32,6 +32,10 @@ use types::{BlockIndex, Epoch, Sequence, StoreId};
 /// recovery of its VMs.
 pub const WAIT_FOR_ALL: Duration = Duration::from_millis(1_500);
 
+/// The same for a reclaim that has its proof and the write minimum. The guest has been paused for seconds, and the missing
+/// replica is probably that of the failed target.
+const WAIT_FOR_ALL_ON_RECLAIM: Duration = Duration::from_millis(300);
+
 /// Time limit for activating a volume. At least one in-sync replica must attach and the pool must commit the
 /// activation, which may take several leader elections.
 pub const ACTIVATION_TIMEOUT: Duration = Duration::from_secs(30);
@@ -260,7 +264,10 @@ impl Owner {
         let Some(recovery) = plan_recovery(&activation.view.isr, &self.candidates(activation)) else {
             return self.refuse_if_lost();
         };
-        let has_waited = self.now >= activation.begun + WAIT_FOR_ALL;
+        let attached = activation.view.isr.len() - recovery.missing.len();
+        let can_resume = activation.was_never_active && attached >= self.config.min_isr as usize;
+        let wait = if can_resume { WAIT_FOR_ALL_ON_RECLAIM } else { WAIT_FOR_ALL };
+        let has_waited = self.now >= activation.begun + wait;
         if let Some(IsrMember { store, incarnation }) = recovery.missing.first().cloned()
             && Rule::MissingAreRemoved.holds()
         {

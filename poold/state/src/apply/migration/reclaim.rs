@@ -17,9 +17,20 @@ use crate::{
     command::LastSequence,
     outcome::Outcome,
     rejection::Rejection,
-    state::{HandedVolume, Migration, MigrationOutcome, MigrationPhase, PoolState},
+    state::{HandedVolume, Impairment, Migration, MigrationOutcome, MigrationPhase, PoolState},
 };
-use types::MigrationId;
+use types::{HostId, MigrationId};
+
+/// Time in which the target of a committed migration must attach to the replicas.
+const HANDOVER_MS: u64 = 3_000;
+
+/// The same for a target that has lost the leadership during the migration. It is probably faulty, and the guest may
+/// already have been paused for the election.
+const HANDOVER_MS_DEPOSED: u64 = 500;
+
+/// The same on a third host, unless the leader suspects the target too. If only their link is broken, the target evicts
+/// that host's replica sooner.
+const HANDOVER_MS_THIRD_HOST: u64 = 5_000;
 
 impl Change<'_> {
     /// Returns the volumes that a migration's source hands over, each with its last sequence number and the current
@@ -58,6 +69,20 @@ impl Change<'_> {
 }
 
 impl PoolState {
+    /// Returns how long a replica on `host` waits for a migration's target before the VM is returned; `None` for no limit.
+    #[must_use]
+    pub fn handover_timeout_ms(&self, migration: &Migration, host: HostId, is_deposed: bool) -> Option<u64> {
+        let is_source = migration.source == host;
+        let can_return = is_source || self.is_responsive(migration.source);
+        let is_suspect =
+            !self.is_responsive(migration.target) || self.is_impaired(migration.target, Impairment::LogLags);
+        match () {
+            () if is_deposed && can_return => Some(HANDOVER_MS_DEPOSED),
+            () if is_source || is_suspect => Some(HANDOVER_MS),
+            () => can_return.then_some(HANDOVER_MS_THIRD_HOST),
+        }
+    }
+
     /// Returns why a VM can't be returned to the source of its migration, or `None` if it can. The caller must know
     /// that the target is dead, or can't activate its volumes.
     #[must_use]

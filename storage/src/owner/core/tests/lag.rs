@@ -31,3 +31,20 @@ fn a_member_that_accepts_writes_but_completes_no_flush_leaves() {
     assert_eq!(script.left(), [(3, 3)]);
     assert!(script.replied.contains(&flush));
 }
+
+#[test]
+fn a_reclaim_waits_only_briefly_for_a_member_that_the_write_minimum_can_spare() {
+    for (min_isr, is_active) in [(2, true), (3, false)] {
+        let mut script = Script::new(min_isr);
+        let (never, back) = (Epoch(2), Epoch(3));
+        script.owner.fence(back);
+        (script.view.epoch, script.hung) = (back, vec![StoreId(3)]);
+        let config = VolumeConfig { epoch: back, ..script.owner.config.clone() };
+        script.command(Command::Activate {
+            config,
+            start: ActivationStart::Reclaim { last: Sequence(0), never },
+        });
+        script.run(ms(500));
+        assert_eq!(matches!(script.owner.state, State::Active(_)), is_active, "{}", script.owner.describe());
+    }
+}

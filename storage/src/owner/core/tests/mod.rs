@@ -43,6 +43,8 @@ struct Script {
     /// A replica that the scripted pool admits to the in-sync set.
     resynced: Option<StoreId>,
     answers_resyncs: bool,
+    /// Replicas that answer no attachment.
+    hung: Vec<StoreId>,
     /// A replica that the scripted pool refuses to add to the in-sync set.
     unwanted: Option<StoreId>,
     /// The state that each simulated replica reports when the owner attaches: its last write position, and whether it
@@ -100,6 +102,7 @@ impl Script {
             flushes: 0,
             resynced: None,
             answers_resyncs: false,
+            hung: Vec::new(),
             unwanted: None,
             standing,
             activated: None,
@@ -159,6 +162,7 @@ impl Script {
 
     fn serve(&mut self, store: StoreId, generation: Generation, request: Request) -> Option<Input> {
         let answer = match request {
+            Request::Attach { .. } if self.hung.contains(&store) => return None,
             Request::Attach { .. } => {
                 self.attached.push((self.now, store));
                 let (tail, incomplete) = self.standing;

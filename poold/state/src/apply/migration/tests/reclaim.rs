@@ -100,3 +100,16 @@ fn a_process_that_has_a_vm_back_is_older_only_until_the_next_placement() {
     pool.runs(vm);
     assert_eq!(pool.reject(reclaim(next)), "MAY_HAVE_ARRIVED");
 }
+
+#[test]
+fn a_deposed_target_gets_the_least_time_and_no_vm_returns_to_a_silent_source() {
+    let Handed { mut pool, id, hosts, .. } = handed_over();
+    let timeouts = |pool: &Pool| {
+        [(0, true), (2, true), (0, false), (2, false)].map(|(host, is_deposed)| {
+            pool.state.handover_timeout_ms(&pool.state.migrations[&id], hosts[host], is_deposed)
+        })
+    };
+    assert_eq!(timeouts(&pool), [500, 500, 3_000, 5_000].map(Some));
+    pool.accept(HostCommand::HostSilent { host: hosts[0], silent_ms: 1 }.into());
+    assert_eq!(timeouts(&pool), [Some(500), None, Some(3_000), None]);
+}
