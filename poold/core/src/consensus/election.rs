@@ -15,6 +15,7 @@
 //! The timeouts here therefore grow with the [sync latency](Durability::pace) of this host's log.
 
 use super::durability::Durability;
+use super::pledge::Pledge;
 use super::{PoolRaft, TypeConfig};
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt as _, StreamExt as _};
@@ -159,6 +160,7 @@ pub async fn would_vote(
     me: u64,
     timing: &Timing,
     log: &Durability,
+    pledge: &Pledge,
     request: PreVote,
 ) -> bool {
     let Some(own) = election_state(raft, me).await else { return false };
@@ -167,7 +169,11 @@ pub async fn would_vote(
     let followed = raft.metrics().borrow().millis_since_quorum_ack.map(Duration::from_millis);
     let leads = own.leads && followed.is_some_and(|age| age <= loyalty);
     let is_bound = own.silence <= loyalty && own.voted_for != Some(request.candidate);
-    !leads && !is_bound && request.last_log >= raft.data_metrics().borrow().last_log
+    let is_granted = !leads && !is_bound && request.last_log >= raft.data_metrics().borrow().last_log;
+    if is_granted {
+        pledge.give(raft.metrics().borrow().vote, Duration::from_millis(timing.election_min_ms) / 2);
+    }
+    is_granted
 }
 
 /// Sends a pre-vote to all voters in parallel. Returns whether a quorum would vote for this host, as soon as that is
@@ -236,7 +242,10 @@ pub async fn run(raft: PoolRaft, me: u64, timing: Timing, log: Durability, other
         if own.is_voter && !own.leads && own.silence >= patience {
             timeout = draw();
             let asked = Runtime::timeout(loyalty, wins_pre_vote(&raft, me, &others)).await;
-            if !matches!(asked, Ok(true)) {
+            // A leader or another candidate may have been heard meanwhile.
+            let is_silent =
+                async || election_state(&raft, me).await.is_some_and(|it| it.silence >= own.silence);
+            if !matches!(asked, Ok(true)) || !is_silent().await {
                 Runtime::sleep(timeout / PRE_VOTES_PER_TIMEOUT).await;
                 continue;
             }

@@ -9,6 +9,7 @@ use super::election::{self, CanLead, PreVote, raft_config};
 use super::heartbeats;
 use super::log_store::{DiskProbe, LogOpenError, LogOwner, LogStore};
 use super::network::Network;
+use super::pledge::Pledge;
 use super::quorum::{QuorumProof, lock};
 use super::snapshot_file::SnapshotError;
 use super::state_store::StateStore;
@@ -121,6 +122,7 @@ pub struct Consensus {
     log: Durability,
     disk: DiskProbe,
     health: LeaderHealth,
+    pub(super) pledge: Pledge,
     /// The last entry of the log at startup. A restarted leader keeps its term, but may have lost its commit index.
     pub(super) last_at_start: Option<LogId<u64>>,
     /// The newest leader that has sent a request. Raft reports it only after a sync, which a stalled disk withholds.
@@ -164,7 +166,8 @@ impl Consensus {
         };
         let config = config.validate().map_err(|error| StartError::Raft { cause: error.to_string() })?;
         let (quorum, stop) = (QuorumProof::default(), CancellationToken::new());
-        let health = LeaderHealth::new(options.timing, durability.clone(), quorum.clone());
+        let pledge = Pledge::default();
+        let health = LeaderHealth::new(options.timing, durability.clone(), quorum.clone(), pledge.clone());
         let network = Network::new(clients.clone(), health.clone());
         let raft = PoolRaft::new(options.host.0, Arc::new(config), network, log, store)
             .await
@@ -194,6 +197,7 @@ impl Consensus {
             log: durability,
             disk,
             health,
+            pledge,
             last_at_start,
             announced: Arc::default(),
             contact: Contact::new(&options.timing),
@@ -424,7 +428,8 @@ impl Consensus {
     /// Answers a pre-vote: returns whether this host would vote for the candidate now.
     pub(super) async fn would_vote(&self, request: PreVote) -> bool {
         self.may_vote()
-            && election::would_vote(&self.raft, self.host.0, &self.timing, &self.log, request).await
+            && election::would_vote(&self.raft, self.host.0, &self.timing, &self.log, &self.pledge, request)
+                .await
     }
 
     /// Returns whether this host would do better than the leader that asks.

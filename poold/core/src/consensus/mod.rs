@@ -26,6 +26,7 @@ mod high_water;
 mod log_store;
 mod membership;
 mod network;
+mod pledge;
 mod propose;
 mod quorum;
 mod quorum_check;

@@ -56,6 +56,7 @@ impl RaftApi {
 impl RaftService for RaftApi {
     async fn append(&self, request: Request<RaftMessage>) -> Result<Response<RaftMessage>, Status> {
         let rpc: AppendEntriesRequest<TypeConfig> = self.accept(request)?;
+        self.consensus.pledge.admit(rpc.vote).await;
         self.consensus.note_leader(rpc.vote);
         let received = ReceivedIds::of(&rpc);
         let mut answer = self.consensus.raft().append_entries(rpc).await;

@@ -14,6 +14,7 @@
 
 use super::durability::Durability;
 use super::election::{CanLead, Electorate, PreVote, Symptom, quorum_agrees, stickiness};
+use super::pledge::Pledge;
 use super::quorum::{QuorumProof, lock, quorum_asked_at};
 use super::{PoolRaft, Runtime, TypeConfig, heartbeats, now};
 use openraft::error::{NetworkError, RPCError, RaftError, Unreachable};
@@ -48,6 +49,7 @@ pub struct LeaderHealth {
     timing: Timing,
     log: Durability,
     quorum: QuorumProof,
+    pledge: Pledge,
     shared: Arc<Mutex<Shared>>,
 }
 
@@ -64,8 +66,8 @@ struct Shared {
 }
 
 impl LeaderHealth {
-    pub fn new(timing: Timing, log: Durability, quorum: QuorumProof) -> Self {
-        Self { timing, log, quorum, shared: Arc::default() }
+    pub fn new(timing: Timing, log: Durability, quorum: QuorumProof, pledge: Pledge) -> Self {
+        Self { timing, log, quorum, pledge, shared: Arc::default() }
     }
 
     /// Records a lease renewal, which shows that `host` can connect to this one.
@@ -88,6 +90,7 @@ impl LeaderHealth {
         let limit = Duration::from_millis(self.timing.heartbeat_ms) / HOLD_BACK_PART;
         let held_back =
             self.log.hold_back(&mut request, limit).await.map_err(|error| NetworkError::new(&error))?;
+        self.pledge.admit(request.vote).await;
         let (term, asked) = (request.vote.leader_id().term, now());
         if self.is_stepping_down(term) {
             return Err(Unreachable::new(&io::Error::other("the leader is stepping down")).into());

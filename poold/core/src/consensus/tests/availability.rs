@@ -16,7 +16,7 @@ const EVICTION: Duration = Duration::from_millis(3_400);
 const STALL_MAX: Duration = Duration::from_secs(10);
 
 const RESUME_MAX: Duration = Duration::from_secs(5);
-const RELIABLE: Links = Links { are_reliable: true, queue: None, closed_port: None };
+const RELIABLE: Links = Links { are_reliable: true, queue: None, closed_port: None, ignore_pledges: false };
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Fault {
@@ -190,6 +190,28 @@ fn old_disk_stalls_do_not_delay_an_election() {
         let steps = vec![(Fault::SlowSyncs, false), (Fault::SlowSyncs, false), (Fault::Crash, true)];
         assert_eq!(play(seed, Without::Nothing, steps), Ok(()));
     }
+}
+
+/// Returns whether the pool commits within `limit` after all ports of a switch have returned at once.
+fn recovers_within(limit: Duration, seed: u64, ignore_pledges: bool) -> bool {
+    simulate(seed, async move {
+        let pool = Pool::new(seed, Without::Nothing).await;
+        let (net, nodes) = (&pool.world.net, &pool.nodes);
+        net.links.lock().unwrap().ignore_pledges = ignore_pledges;
+        net.cut.lock().unwrap().extend(nodes.iter().flat_map(|from| nodes.iter().map(|to| (*from, *to))));
+        pass(pool.draw_ms(5_000, 14_000)).await;
+        nodes.iter().for_each(|id| net.node(*id).unwrap().disk.delay_syncs(Duration::from_millis(100)));
+        net.cut.lock().unwrap().clear();
+        pool.commits(nodes[0], now() + limit).await
+    })
+}
+
+#[test]
+fn the_old_leader_and_a_candidate_do_not_cancel_each_other() {
+    let slow =
+        |ignore| (0..40).filter(move |seed| !recovers_within(Duration::from_millis(2_800), *seed, ignore));
+    assert_eq!(slow(false).collect::<Vec<_>>(), [0; 0]);
+    assert!(slow(true).next().is_some());
 }
 
 #[test]

@@ -4,6 +4,7 @@ use super::memory_log::MemoryLog;
 use super::runtime::pass;
 use crate::consensus::durability::{Durability, ReceivedIds};
 use crate::consensus::election::{self, CanLead, Electorate, PreVote};
+use crate::consensus::pledge::Pledge;
 use crate::consensus::quorum::QuorumProof;
 use crate::consensus::step_down::{self, LeaderHealth};
 use crate::consensus::{PoolRaft, TypeConfig};
@@ -31,6 +32,7 @@ pub(super) struct Node {
     pub log: Durability,
     pub disk: MemoryLog,
     pub quorum: QuorumProof,
+    pub pledge: Pledge,
     pub network: Network,
     pub state: watch::Receiver<Arc<PoolState>>,
 }
@@ -53,6 +55,8 @@ pub(super) struct Links {
     pub queue: Option<(u64, Duration)>,
     /// A node that receives answers, but no requests.
     pub closed_port: Option<u64>,
+    /// Whether append requests pass a voter's [`Pledge`].
+    pub ignore_pledges: bool,
 }
 
 impl Net {
@@ -125,7 +129,8 @@ pub(super) struct Peer {
 impl Electorate for Network {
     async fn would_vote(&self, voter: u64, _: &str, request: PreVote) -> Option<bool> {
         let serve = |there: Node| async move {
-            election::would_vote(&there.raft, voter, &Timing::default(), &there.log, request).await
+            election::would_vote(&there.raft, voter, &Timing::default(), &there.log, &there.pledge, request)
+                .await
         };
         self.net.call(self.from, voter, serve).await
     }
@@ -176,6 +181,9 @@ impl RaftNetwork<TypeConfig> for Peer {
             let received = ReceivedIds::of(&rpc);
             let limit = Duration::from_millis(Timing::default().heartbeat_ms) / 2;
             let answer = peer.ask(|there| async move {
+                if !peer.net.links.lock().unwrap().ignore_pledges {
+                    there.pledge.admit(rpc.vote).await;
+                }
                 match there.raft.append_entries(rpc).await? {
                     AppendEntriesResponse::Success => Ok(there.log.acknowledge(&received, limit).await),
                     answer => Ok(Ok(answer)),

@@ -19,6 +19,7 @@ use super::net::{Net, Network, Node};
 use super::runtime::{TestInstant, TestRuntime, pass, simulate};
 use crate::consensus::election::{self, raft_config};
 use crate::consensus::handle::ANSWER_TIMEOUT;
+use crate::consensus::pledge::Pledge;
 use crate::consensus::quorum::QuorumProof;
 use crate::consensus::state_store::StateStore;
 use crate::consensus::step_down::LeaderHealth;
@@ -181,7 +182,8 @@ impl World {
         let log = host.log.start();
         store.apply_from(log.clone());
         let quorum = QuorumProof::default();
-        let health = LeaderHealth::new(Timing::default(), log.clone(), quorum.clone());
+        let pledge = Pledge::default();
+        let health = LeaderHealth::new(Timing::default(), log.clone(), quorum.clone(), pledge.clone());
         let network = Network { from: id, net: self.net.clone(), health: health.clone() };
         let (config, others) = (self.config.clone(), network.clone());
         let raft = PoolRaft::new(id, config, network.clone(), host.log.clone(), store).await.unwrap();
@@ -195,7 +197,7 @@ impl World {
             .nodes
             .lock()
             .unwrap()
-            .insert(id, Node { raft, log, disk: host.log.clone(), quorum, network, state });
+            .insert(id, Node { raft, log, disk: host.log.clone(), quorum, pledge, network, state });
     }
 
     pub(super) async fn stop(&mut self, id: u64) {

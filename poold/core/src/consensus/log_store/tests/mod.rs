@@ -73,6 +73,7 @@ async fn a_disk_that_can_not_sync_ends_raft() {
         pool_state::Timing::default(),
         log.durability(),
         QuorumProof::default(),
+        Default::default(),
     );
     let network = Network::new(HostClients::new(HostId(1), identity, state), health);
     let config = Arc::new(openraft::Config::default());
