@@ -21,6 +21,9 @@ const CUT_OFF_AFTER: Duration = Duration::from_secs(15);
 /// Timeout for another host's probe.
 const AGENT_TIMEOUT: Duration = Duration::from_secs(3);
 
+/// Longest round trip to a healthy block store.
+const PROMPT: Duration = Duration::from_millis(400);
+
 /// Number of random hosts that each round probes or asks.
 const PEERS_MAX: usize = 3;
 
@@ -54,6 +57,12 @@ pub async fn may_evict(state: &PoolState, me: HostId, volume: VolumeId, store: S
         true = reaches(vec![victim.host], 1) => true,
         else => false,
     }
+}
+
+/// Returns whether the block store of another host answers without delay.
+pub async fn answers_promptly(state: &PoolState, me: HostId, store: StoreId) -> bool {
+    let Some(store) = state.store(store).filter(|it| it.is_up() && it.host.id != me) else { return false };
+    tokio::time::timeout(PROMPT, reaches(vec![store.host], 1)).await == Ok(true)
 }
 
 /// Returns the name of a volume that a process on the host `me` could not activate for that reason.

@@ -1,16 +1,21 @@
 //! The replica server's interface to the pool: attachment checks and proposals.
 
 use super::handover::Handovers;
-use crate::health::storage_link::may_evict;
+use crate::health::storage_link::{answers_promptly, may_evict};
 use pool_state::PoolState;
 use poold_core::consensus::{ProposeError, ProposeMeta, ReadError};
 use poold_core::context::NodeContext;
 use proto::{Epoch, StoreId, VolumeId};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
 use storage::{
     AttachRefused, Attachment, Authority, BoxFuture, ProposalError, ResyncTerms, VolumeProposal, VolumeView,
 };
 use store_adapter::attachments::{Terms, accepted, attachment, refused};
 use tokio::runtime::Handle;
+
+/// Time after the last sign of an outage in which owners reconnect to the replicas that have returned.
+const RECONNECT_GRACE: Duration = Duration::from_secs(5);
 
 /// Implements a replica server's [`Authority`] on top of the replicated pool state.
 #[derive(Clone)]
@@ -18,6 +23,8 @@ pub struct PoolAuthority {
     context: NodeContext,
     store: StoreId,
     handovers: Handovers,
+    /// The last time at which this host reached too few replicas to evict one.
+    cut_off_at: Arc<Mutex<Option<Instant>>>,
     /// The daemon's runtime. Connections to other hosts are tied to the runtime that opens them, and a store's runtime
     /// may end before the daemon's.
     runtime: Handle,
@@ -27,7 +34,7 @@ impl PoolAuthority {
     /// Creates the object through which one of this host's stores authorizes owners against the pool state. Must be
     /// called on the daemon's runtime.
     pub fn new(context: NodeContext, store: StoreId, handovers: Handovers) -> Self {
-        Self { context, store, handovers, runtime: Handle::current() }
+        Self { context, store, handovers, cut_off_at: Arc::default(), runtime: Handle::current() }
     }
 
     async fn attach(&self, volume: VolumeId, epoch: Epoch) -> Result<Attachment, AttachRefused> {
@@ -53,15 +60,36 @@ impl PoolAuthority {
         Ok(attachment)
     }
 
+    /// Returns the reason why an owner's eviction of `store` is not forwarded now, if there is one.
+    async fn eviction_obstacle(
+        &self,
+        state: &PoolState,
+        volume: VolumeId,
+        store: StoreId,
+    ) -> Option<&'static str> {
+        let cut_off_at = || self.cut_off_at.lock().unwrap_or_else(PoisonError::into_inner);
+        if !may_evict(state, self.context.host, volume, store).await {
+            *cut_off_at() = Some(Instant::now());
+            return Some("this host reaches too few replicas to evict one");
+        }
+        // Otherwise an owner would evict one replica after another before it has reconnected to them.
+        let ages = [cut_off_at().map(|at| at.elapsed()), self.context.consensus.since_outage()];
+        if ages.into_iter().flatten().all(|age| age >= RECONNECT_GRACE) {
+            return None;
+        }
+        let is_needed = state.volumes.get(&volume).is_some_and(|it| it.isr.len() <= it.min_isr());
+        (is_needed || answers_promptly(state, self.context.host, store).await)
+            .then_some("the replicas are reconnecting after an outage")
+    }
+
     async fn decide(&self, proposal: VolumeProposal) -> Result<VolumeView, ProposalError> {
         let state = self.context.consensus.local();
         // An outdated proposal goes to the pool, whose answer brings the owner up to date.
         if let VolumeProposal::RemoveFromIsr { volume, epoch, isr_version, store, .. } = proposal
             && state.volumes.get(&volume).is_some_and(|it| it.epoch <= epoch && it.isr_version <= isr_version)
-            && !may_evict(&state, self.context.host, volume, store).await
+            && let Some(cause) = self.eviction_obstacle(&state, volume, store).await
         {
-            let cause = "this host reaches too few replicas to evict one".to_owned();
-            return Err(ProposalError::Unavailable { cause });
+            return Err(ProposalError::Unavailable { cause: cause.to_owned() });
         }
         let Terms { volume, epoch, isr_version, command } = Terms::of(proposal);
         let meta = ProposeMeta { request_id: None, principal: self.context.host.to_string() };

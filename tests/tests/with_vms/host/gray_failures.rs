@@ -98,6 +98,25 @@ fn a_host_without_its_storage_link_evicts_nobody_and_gives_up_its_vms() -> Resul
 }
 
 #[test]
+fn a_storage_link_that_returns_costs_no_replica() -> Result<()> {
+    let _turn = mostly_idle();
+    let pool = start_pool()?;
+    let (_, host, process) = start_on_follower(&pool)?;
+    pool.wait_in_sync("web-disk", 3, PATIENCE)?;
+    let volume = || machine::connect(&process)?.status()?.volumes.pop().context("the VM has a disk");
+    pool.cut_traffic(host.index(), Traffic::Storage, "storage")?;
+    let log = || std::fs::read_to_string(process.dir.join("log"));
+    let attempts = || log().map(|text| text.matches("a replica is out of sync").count());
+    let earlier = attempts()?;
+    wait_for(PATIENCE, "an eviction is refused", || Ok(attempts()? >= earlier + 2))?;
+    let before = volume()?;
+    pool.lift_filter("storage")?;
+    wait_for(PATIENCE, "the guest writes", || Ok(volume()?.durable_seq > before.issued_seq))?;
+    assert_eq!(volume()?.isr_version, before.isr_version);
+    Ok(())
+}
+
+#[test]
 fn a_switch_reboot_restarts_no_guest_and_leaves_one_outage_event() -> Result<()> {
     let _turn = mostly_idle();
     let pool = start_pool()?;
