@@ -182,6 +182,7 @@ impl Owner {
                 peer.obstacle.take_if(|obstacle| *obstacle == ResyncObstacle::AwaitsOrigin);
                 peer.transition(PeerState::Attached(AttachedState { tail, incomplete }));
                 self.note_promise(store, before);
+                self.note_reconnection(store);
             }
             Answer::AttachRefused(AttachRefused::StaleEpoch { current }) if current > self.config.epoch => {
                 self.fence(current);

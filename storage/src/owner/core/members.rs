@@ -106,6 +106,15 @@ impl Owner {
         self.peers.get(&store).is_some_and(|peer| peer.is_live() && peer.silence(self.now) >= STUCK_AFTER)
     }
 
+    /// Restarts the timeout of the absent members when the first one is back after an outage. The others usually follow.
+    pub(super) fn note_reconnection(&mut self, store: StoreId) {
+        let State::Active(active) = &self.state else { return };
+        let connected = active.view.isr.iter().filter(|member| self.is_streaming(member.store)).count();
+        if active.is_member(store) && connected < self.config.min_isr as usize {
+            self.reconnected_at = self.now;
+        }
+    }
+
     /// Returns whether a member must be evicted from the in-sync set.
     fn must_leave(&self, member: &IsrMember) -> bool {
         let Some(peer) = self.peers.get(&member.store) else { return true };
@@ -113,7 +122,7 @@ impl Owner {
         // An in-sync replica that has reattached but could not resume the write stream lacks acknowledged writes, so
         // evict it.
         let lacks = matches!(peer.state, PeerState::Attached(_) | PeerState::Syncing(_));
-        let away = !peer.is_streaming() && self.now >= peer.away_since + EVICT_AFTER;
+        let away = !peer.is_streaming() && self.now >= peer.away_since.max(self.reconnected_at) + EVICT_AFTER;
         other_life
             || lacks
             || away
@@ -133,19 +142,9 @@ impl Owner {
         active.view.isr.iter().find(is_out).cloned().or_else(|| self.full_member_to_leave())
     }
 
-    /// Proposes the next change of the in-sync set, if one is due.
-    pub(super) fn change_isr(&mut self) {
-        let State::Active(active) = &self.state else { return };
-        let (volume, epoch, isr_version) = (self.config.volume, self.config.epoch, active.view.isr_version);
-        if let Some(IsrMember { store, incarnation }) = self.member_to_leave() {
-            if !Rule::LeavesByCommit.holds() {
-                let State::Active(active) = &mut self.state else { return };
-                active.view.isr.retain(|member| member.store != store);
-                return;
-            }
-            let change = VolumeProposal::RemoveFromIsr { volume, epoch, isr_version, store, incarnation };
-            return self.propose(change);
-        }
+    /// Returns a resynced replica to add to the in-sync set.
+    fn replica_to_join(&self) -> Option<IsrMember> {
+        let State::Active(active) = &self.state else { return None };
         let joined = self.peers.iter().filter_map(|(store, peer)| {
             let joining = peer.joining.as_ref()?;
             // Propose adding a connected replica to the in-sync set only once it has every acknowledged write. A
@@ -157,7 +156,30 @@ impl Owner {
             let refused = joining.refused.as_ref().filter(|_| Rule::FormerReplicasStopJoining.holds());
             may.then(|| (refused.map(|refused| *refused.end()), *store, joining.incarnation.clone()))
         });
-        if let Some((_, store, incarnation)) = joined.min_by_key(|(refused_at, ..)| *refused_at) {
+        let (_, store, incarnation) = joined.min_by_key(|(refused_at, ..)| *refused_at)?;
+        Some(IsrMember { store, incarnation })
+    }
+
+    /// Proposes the next change of the in-sync set, if one is due.
+    pub(super) fn change_isr(&mut self) {
+        let State::Active(active) = &self.state else { return };
+        let (volume, epoch, isr_version) = (self.config.volume, self.config.epoch, active.view.isr_version);
+        let joiner = self.replica_to_join();
+        // An eviction below the write minimum gains nothing, and may be refused for a while.
+        let is_admissible =
+            |it: &IsrMember| self.peers[&it.store].joining.as_ref().is_some_and(|it| it.refused.is_none());
+        let can_shrink = !joiner.as_ref().is_some_and(is_admissible)
+            || active.view.isr.len() > self.config.min_isr as usize;
+        if let Some(IsrMember { store, incarnation }) = self.member_to_leave().filter(|_| can_shrink) {
+            if !Rule::LeavesByCommit.holds() {
+                let State::Active(active) = &mut self.state else { return };
+                active.view.isr.retain(|member| member.store != store);
+                return;
+            }
+            let change = VolumeProposal::RemoveFromIsr { volume, epoch, isr_version, store, incarnation };
+            return self.propose(change);
+        }
+        if let Some(IsrMember { store, incarnation }) = joiner {
             return self.propose(VolumeProposal::AddToIsr { volume, epoch, isr_version, store, incarnation });
         }
         // Re-read the in-sync set if the pool has removed a member from it. An owner that doesn't write would not
@@ -189,6 +211,13 @@ impl Owner {
     /// yet.
     pub(super) fn advance_proposal(&mut self) {
         let Some(proposal) = self.proposal.as_ref().filter(|proposal| proposal.via.is_none()) else { return };
+        if let (VolumeProposal::RemoveFromIsr { store, .. }, State::Active(_)) =
+            (&proposal.change, &self.state)
+            && self.member_to_leave().is_none_or(|member| member.store != *store)
+        {
+            // The reason for the eviction has passed since the last attempt.
+            return self.end_proposal();
+        }
         let can = |store: &StoreId| {
             !proposal.tried.contains(store) && self.peers.get(store).is_some_and(Peer::is_attached)
         };

@@ -78,6 +78,8 @@ pub struct Owner {
     proposal: Option<Proposal>,
     /// Earliest time at which the owner may send its next proposal to the pool.
     propose_from: Duration,
+    /// The last time at which a member attached while too few were connected to write.
+    reconnected_at: Duration,
     unsettled: Option<Unsettled>,
     next_request: u64,
     /// The sequence of the last issued write, and how far writes are acknowledged. Kept for status reports after the
@@ -110,6 +112,7 @@ impl Owner {
             unreadable: Unreadable::default(),
             proposal: None,
             propose_from: Duration::ZERO,
+            reconnected_at: Duration::ZERO,
             unsettled: None,
             next_request: 0,
             reached: (Sequence(0), Progress::default()),

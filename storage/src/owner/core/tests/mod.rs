@@ -13,6 +13,7 @@ use types::{AttachmentSecret, BlockIndex, ByteCount, Incarnation, IsrVersion, Vo
 mod joining;
 mod lag;
 mod late;
+mod outages;
 mod stalls;
 mod strangers;
 
@@ -45,6 +46,8 @@ struct Script {
     answers_resyncs: bool,
     /// Replicas that answer no attachment.
     hung: Vec<StoreId>,
+    /// A replica that forwards no proposal.
+    isolated: Option<StoreId>,
     /// A replica that the scripted pool refuses to add to the in-sync set.
     unwanted: Option<StoreId>,
     /// The state that each simulated replica reports when the owner attaches: its last write position, and whether it
@@ -103,6 +106,7 @@ impl Script {
             resynced: None,
             answers_resyncs: false,
             hung: Vec::new(),
+            isolated: None,
             unwanted: None,
             standing,
             activated: None,
@@ -178,6 +182,9 @@ impl Script {
                 if self.unwanted == Some(store) =>
             {
                 Answer::Proposed(Err(ProposalError::Refused { cause: "no replica".to_owned() }))
+            }
+            Request::Propose { .. } if self.isolated == Some(store) => {
+                Answer::Proposed(Err(ProposalError::Unavailable { cause: "cut off".to_owned() }))
             }
             Request::Propose { ref proposal, .. } => Answer::Proposed(Ok(self.commit(proposal.clone()))),
             Request::Write { sequence, .. } => {
