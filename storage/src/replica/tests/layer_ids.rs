@@ -4,7 +4,7 @@ use super::{VOLUME, snapshot};
 use crate::log::{LogEnd, LogWriter, Record, RecordKind, Survives, WriteClass, block_checksum};
 use crate::map::TreeId;
 use crate::replica::catalog::Catalog;
-use crate::replica::checkpoint::{Checkpoints, EncodedCheckpoint};
+use crate::replica::checkpoint::{Checkpoints, DiskCheckpoint};
 use crate::replica::files::Folder;
 use crate::replica::layers::{Layer, Layers};
 use crate::replica::testing::{EPOCH, Store};
@@ -70,7 +70,7 @@ fn first_release(log: &[(Record, Vec<u8>)], checkpoint: Option<&Catalog>) -> Sto
     let mut store = Store::new();
     if let Some(catalog) = checkpoint {
         let checkpoints = Checkpoints::new(Folder::open(store.folder.path()).unwrap());
-        checkpoints.save(&EncodedCheckpoint::of(LogEnd::BEGIN, 1, catalog)).unwrap();
+        checkpoints.save(&DiskCheckpoint::of(LogEnd::BEGIN, 1, catalog)).unwrap();
     }
     let mut writer = LogWriter::new(store.disk.clone(), LogEnd::BEGIN, 1);
     for (record, data) in log {

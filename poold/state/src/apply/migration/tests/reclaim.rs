@@ -106,7 +106,7 @@ fn a_deposed_target_gets_the_least_time_and_no_vm_returns_to_a_silent_source() {
     let Handed { mut pool, id, hosts, .. } = handed_over();
     let timeouts = |pool: &Pool| {
         [(0, true), (2, true), (0, false), (2, false)].map(|(host, is_deposed)| {
-            pool.state.handover_timeout_ms(&pool.state.migrations[&id], hosts[host], is_deposed)
+            pool.state.handover_timeout_ms(pool.state.migration(id).unwrap(), hosts[host], is_deposed)
         })
     };
     assert_eq!(timeouts(&pool), [500, 500, 3_000, 5_000].map(Some));

@@ -122,7 +122,7 @@ fn only_a_periodic_scrub_at_level_7_continues_an_unfinished_one() {
         pool.now_ms += pool.state.settings.scrub_interval_ms;
         let task = scrub(&mut pool, volume, None);
         open(&mut pool, volume);
-        let owner = pool.state.volumes[&volume].owner.unwrap().host;
+        let owner = pool.state.volume(volume).unwrap().owner.unwrap().host;
         let cursors = vec![ScrubCursor { store: owner.into(), next_block: 9, checked: 1 << 20, repaired: 0 }];
         let running = [ObservedScrub { cursors, ..seen(&pool, volume, task, ObservedScrubState::Running) }];
         if let [HostAction::Report(report)] = &reconcile_scrubs(&pool.state, owner, &running)[..] {
@@ -133,6 +133,6 @@ fn only_a_periodic_scrub_at_level_7_continues_an_unfinished_one() {
         pool.accept(VolumeCommand::VolumeScrubbed { volume, epoch: running[0].epoch, task, end }.into());
         let bytes_per_s = is_periodic.then_some(pool.state.settings.scrub_bytes_per_s);
         pool.accept(VolumeCommand::ScrubVolume { volume, replica: None, bytes_per_s }.into());
-        assert_eq!(pool.state.volumes[&volume].scrub_cursors.len(), kept);
+        assert_eq!(pool.state.volume(volume).unwrap().scrub_cursors.len(), kept);
     }
 }
