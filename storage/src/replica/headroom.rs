@@ -4,7 +4,7 @@
 //!
 //! | headroom in segments | |
 //! |---|---|
-//! | 4½, and an eighth of the other space without live data | garbage collection keeps this much free † |
+//! | 4½, and a quarter of the other space without live data | garbage collection keeps this much free † |
 //! | 4 | each collected segment is freed at once |
 //! | 3½ | the disk is full: owners issue no more data, and resyncs stop † |
 //! | 1½ | data that was already in flight is refused |
@@ -29,7 +29,7 @@ const SHORT_SEGMENTS: u64 = 4;
 
 /// Garbage collection keeps one part in this many of the space without live data free. The rest may hold garbage, which
 /// makes collection cheaper.
-const FREE_SHARE_DIVISOR: u64 = 8;
+const FREE_SHARE_DIVISOR: u64 = 4;
 
 /// Headroom, in half segments, below which the disk counts as full. Half a segment absorbs the writes in flight, so
 /// that three segments stay free: two for the disk's reserve, and one for a Raft log on the same file system.

@@ -49,14 +49,16 @@ async fn a_scrub_fails_if_a_replica_stays_away() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_resumed_scrub_finds_unrepaired_damage_again_and_reads_a_new_replica_in_full() {
     let cluster = Cluster::start().await;
-    let (volume, scrub) = scrubbing(&cluster).await;
-    scrub.abort();
+    let volume = cluster.own().await;
     volume.write(at(1000), block(0xb2)).await.unwrap();
+    for first in [0, 250, 500, 750, 1001] {
+        volume.write(at(first), vec![1; 250 * BLOCK_BYTES].into()).await.unwrap();
+    }
     volume.flush().await.unwrap();
     assert!((0..3).all(|replica| cluster.damage(replica, &block(0xb2)) == 1));
     let mut resume = Vec::new();
     volume.scrub(ScrubOptions::default(), |_, cursors| resume = cursors[..2].to_vec()).await.unwrap();
     assert!(resume.iter().all(|cursor| (1..=1000).contains(&cursor.next.0)), "{resume:?}");
     let found = volume.scrub(ScrubOptions { resume, ..ScrubOptions::default() }, |_, _| {}).await.unwrap();
-    assert_eq!((found.checked, found.damaged, found.repaired), (3 * (BLOCKS + 1), 3, 0));
+    assert_eq!((found.checked, found.damaged, found.repaired), (3 * 1251, 3, 0));
 }
