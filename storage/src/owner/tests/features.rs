@@ -14,9 +14,10 @@ impl Cluster {
     pub(super) fn damage(&self, index: usize, content: &[u8]) -> usize {
         let mut damaged = 0;
         let folder = self.dir.path().join(index.to_string()).join("segments");
-        for entry in std::fs::read_dir(folder).unwrap() {
-            let file =
-                std::fs::OpenOptions::new().read(true).write(true).open(entry.unwrap().path()).unwrap();
+        // Other files, such as a spare segment, may be renamed at any time.
+        let paths = std::fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
+        for path in paths.filter(|path| path.extension().is_some_and(|it| it == "seg")) {
+            let file = std::fs::OpenOptions::new().read(true).write(true).open(path).unwrap();
             let mut block = vec![0; BLOCK_BYTES];
             // Scan only the first 64 blocks of each segment, since these tests write no more than that.
             for offset in (0..64 * BLOCK_BYTES as u64).step_by(BLOCK_BYTES) {
