@@ -29,6 +29,9 @@ use std::time::Duration;
 /// Longest round trip or sync of a healthy host. These limits describe hardware, so no timing profile scales them.
 const PROMPT: Duration = Duration::from_millis(400);
 
+/// Time for a probe that may have to open its connection first.
+const FIRST_PROBE: Duration = Duration::from_millis(1_200);
+
 /// Time for which the leader's log may wait for its disk.
 const DISK_STALL_MAX: Duration = Duration::from_millis(1_500);
 
@@ -165,7 +168,7 @@ impl<E: Electorate> Term<'_, E> {
             }
             lock(shared).unconfirmed = Some(self.number);
             let end = now() + self.quiet_time();
-            while now() < end && !reaches_quorum(self.raft, self.me, None, self.others).await {
+            while now() < end && !reaches_quorum(self.raft, self.me, None, self.others, PROMPT).await {
                 Runtime::sleep(PROMPT / 4).await;
             }
             lock(shared).unconfirmed = None;
@@ -224,23 +227,33 @@ pub async fn can_lead(
 ) -> bool {
     let members = raft.metrics().borrow().membership_config.clone();
     let Some(node) = members.membership().get_node(&leader) else { return false };
-    if symptom == Symptom::BadLink && answers_promptly(others, me, leader, &node.addr).await {
+    if symptom == Symptom::BadLink && answers(others, me, leader, &node.addr, PROMPT).await {
         return false;
     }
-    reaches_quorum(raft, me, Some(leader), others).await && within(PROMPT, sync).await
+    let probe = |limit| reaches_quorum(raft, me, Some(leader), others, limit);
+    // Followers rarely call each other, so their connection may be missing, or fail on first use. An abandoned call
+    // leaves its handshake unfinished.
+    let is_connected = probe(FIRST_PROBE).await || probe(FIRST_PROBE).await;
+    is_connected && probe(PROMPT).await && within(PROMPT, sync).await
 }
 
-async fn reaches_quorum(raft: &PoolRaft, me: u64, without: Option<u64>, others: &impl Electorate) -> bool {
-    let answers = |id, address: String| async move {
-        id == me || (Some(id) != without && answers_promptly(others, me, id, &address).await)
+async fn reaches_quorum(
+    raft: &PoolRaft,
+    me: u64,
+    without: Option<u64>,
+    others: &impl Electorate,
+    limit: Duration,
+) -> bool {
+    let is_reached = |id, address: String| async move {
+        id == me || (Some(id) != without && answers(others, me, id, &address, limit).await)
     };
-    quorum_agrees(raft, answers).await
+    quorum_agrees(raft, is_reached).await
 }
 
 /// Probes a voter with a pre-vote. Unlike a heartbeat, that does not postpone an election.
-async fn answers_promptly(others: &impl Electorate, me: u64, voter: u64, address: &str) -> bool {
+async fn answers(others: &impl Electorate, me: u64, voter: u64, address: &str, limit: Duration) -> bool {
     let request = PreVote { candidate: me, last_log: None };
-    within(PROMPT, async { others.would_vote(voter, address, request).await.is_some() }).await
+    within(limit, async { others.would_vote(voter, address, request).await.is_some() }).await
 }
 
 async fn within(limit: Duration, check: impl Future<Output = bool>) -> bool {
