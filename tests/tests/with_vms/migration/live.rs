@@ -275,7 +275,10 @@ fn a_target_whose_disk_stalls_gives_the_vm_back() -> Result<()> {
     target.inject("disk sync-delay 60000")?;
     let record = || pool.poolctl_at(source.index(), &["migration", "list", "-o", "json"])?.json();
     wait_for(PATIENCE, "the migration ends", || Ok(record()?["items"][0]["outcome"] != "running"))?;
-    assert_eq!(record()?["items"][0]["phase"], "reclaimed", "{}", record()?);
+    // A VM process of 0.3 waits 10 s for a stalled replica, so it may give the migration up before the commit.
+    let is_released = std::env::var_os(tests::binaries::OTHER_PROGRAMS).is_some();
+    let phase = record()?["items"][0]["phase"].clone();
+    assert!(phase == "reclaimed" || (is_released && phase == "aborted"), "{}", record()?);
     let before = test_clients::machine::probe(&process)?.acked;
     wait_for(PATIENCE, "the same process writes", || {
         Ok(test_clients::machine::probe(&process)?.acked > before)
