@@ -383,6 +383,11 @@ pub fn undo(pool: &Pool, recorder: &Recorder, struck: &ActiveFault) -> Result<()
         Undo::Heal => pool.heal(),
         Undo::EmptyDisk { host, ballast } => {
             std::fs::remove_file(ballast).with_context(|| format!("remove {}", ballast.display()))?;
+            let ill = pool.host(*host);
+            // A daemon that could not sync its Raft log may still be waiting for its tasks.
+            if let Some(daemon) = ill.daemon().filter(|_| ill.log_tail().contains("can't be made durable")) {
+                daemon.wait_gone(Duration::from_secs(10)).ok();
+            }
             start(*host)
         }
         Undo::Reset(index) => {
