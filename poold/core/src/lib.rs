@@ -35,4 +35,5 @@ pub mod scope;
 pub mod sessions;
 pub mod starts;
 pub mod status;
+pub mod sync;
 pub mod transfer_sessions;

@@ -12,8 +12,8 @@
 //! This time can only postpone decisions of the pool. Leases use their own, stricter proof
 //! ([`quorum`](super::quorum)).
 
-use super::quorum::lock;
 use crate::clock::{boottime, milliseconds};
+use crate::sync::lock;
 use pool_state::Timing;
 use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};

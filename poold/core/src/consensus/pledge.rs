@@ -5,8 +5,9 @@
 //! after it has granted a pre-vote. The old leader likewise delays its own. To Raft, that is only a slower network.
 
 use super::{Runtime, now};
+use crate::sync::lock;
 use openraft::{AsyncRuntime as _, Vote};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 /// The voter's vote at its last granted pre-vote, and the time until which it expects the candidate. Clones share it.
@@ -15,12 +16,12 @@ pub struct Pledge(Arc<Mutex<(Vote<u64>, Duration)>>);
 
 impl Pledge {
     pub fn give(&self, vote: Vote<u64>, time: Duration) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = (vote, now() + time);
+        *lock(&self.0) = (vote, now() + time);
     }
 
     /// Waits until a request of the leader with this vote may pass.
     pub async fn admit(&self, leader: Vote<u64>) {
-        let (vote, until) = *self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let (vote, until) = *lock(&self.0);
         if leader <= vote && now() < until {
             Runtime::sleep(until.saturating_sub(now())).await;
         }

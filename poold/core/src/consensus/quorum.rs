@@ -13,11 +13,12 @@
 
 use super::{PoolRaft, heartbeats, now};
 use crate::polling;
+use crate::sync::lock;
 use openraft::ServerState;
 use pool_state::Timing;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
@@ -40,11 +41,6 @@ pub struct QuorumProof {
 struct Proof {
     term: u64,
     asked: Duration,
-}
-
-pub fn lock<T>(shared: &Mutex<T>) -> MutexGuard<'_, T> {
-    // Poisoning is harmless: every update is complete before its guard is dropped.
-    shared.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl QuorumProof {

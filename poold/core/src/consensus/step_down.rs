@@ -15,8 +15,9 @@
 use super::durability::Durability;
 use super::election::{CanLead, Electorate, PreVote, Symptom, quorum_agrees, stickiness};
 use super::pledge::Pledge;
-use super::quorum::{QuorumProof, lock, quorum_asked_at};
+use super::quorum::{QuorumProof, quorum_asked_at};
 use super::{PoolRaft, Runtime, TypeConfig, heartbeats, now};
+use crate::sync::lock;
 use openraft::error::{NetworkError, RPCError, RaftError, Unreachable};
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
 use openraft::{AsyncRuntime as _, BasicNode, ServerState};

@@ -5,8 +5,9 @@ use crate::health::storage_link::{answers_promptly, may_evict};
 use pool_state::PoolState;
 use poold_core::consensus::{ProposeError, ProposeMeta, ReadError};
 use poold_core::context::NodeContext;
+use poold_core::sync::lock;
 use proto::{Epoch, StoreId, VolumeId};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use storage::{
     AttachRefused, Attachment, Authority, BoxFuture, ProposalError, ResyncTerms, VolumeProposal, VolumeView,
@@ -67,13 +68,12 @@ impl PoolAuthority {
         volume: VolumeId,
         store: StoreId,
     ) -> Option<&'static str> {
-        let cut_off_at = || self.cut_off_at.lock().unwrap_or_else(PoisonError::into_inner);
         if !may_evict(state, self.context.host, volume, store).await {
-            *cut_off_at() = Some(Instant::now());
+            *lock(&self.cut_off_at) = Some(Instant::now());
             return Some("this host reaches too few replicas to evict one");
         }
         // Otherwise an owner would evict one replica after another before it has reconnected to them.
-        let ages = [cut_off_at().map(|at| at.elapsed()), self.context.consensus.since_outage()];
+        let ages = [lock(&self.cut_off_at).map(|at| at.elapsed()), self.context.consensus.since_outage()];
         if ages.into_iter().flatten().all(|age| age >= RECONNECT_GRACE) {
             return None;
         }

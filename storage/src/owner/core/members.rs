@@ -142,8 +142,8 @@ impl Owner {
         active.view.isr.iter().find(is_out).cloned().or_else(|| self.full_member_to_leave())
     }
 
-    /// Returns a resynced replica to add to the in-sync set.
-    fn replica_to_join(&self) -> Option<IsrMember> {
+    /// Returns a resynced replica to add to the in-sync set, and when the pool last refused it.
+    fn replica_to_join(&self) -> Option<(IsrMember, Option<Duration>)> {
         let State::Active(active) = &self.state else { return None };
         let joined = self.peers.iter().filter_map(|(store, peer)| {
             let joining = peer.joining.as_ref()?;
@@ -156,8 +156,8 @@ impl Owner {
             let refused = joining.refused.as_ref().filter(|_| Rule::FormerReplicasStopJoining.holds());
             may.then(|| (refused.map(|refused| *refused.end()), *store, joining.incarnation.clone()))
         });
-        let (_, store, incarnation) = joined.min_by_key(|(refused_at, ..)| *refused_at)?;
-        Some(IsrMember { store, incarnation })
+        let (refused_at, store, incarnation) = joined.min_by_key(|(refused_at, ..)| *refused_at)?;
+        Some((IsrMember { store, incarnation }, refused_at))
     }
 
     /// Proposes the next change of the in-sync set, if one is due.
@@ -166,10 +166,8 @@ impl Owner {
         let (volume, epoch, isr_version) = (self.config.volume, self.config.epoch, active.view.isr_version);
         let joiner = self.replica_to_join();
         // An eviction below the write minimum gains nothing, and may be refused for a while.
-        let is_admissible =
-            |it: &IsrMember| self.peers[&it.store].joining.as_ref().is_some_and(|it| it.refused.is_none());
-        let can_shrink = !joiner.as_ref().is_some_and(is_admissible)
-            || active.view.isr.len() > self.config.min_isr as usize;
+        let can_shrink =
+            !matches!(joiner, Some((_, None))) || active.view.isr.len() > self.config.min_isr as usize;
         if let Some(IsrMember { store, incarnation }) = self.member_to_leave().filter(|_| can_shrink) {
             if !Rule::LeavesByCommit.holds() {
                 let State::Active(active) = &mut self.state else { return };
@@ -179,7 +177,7 @@ impl Owner {
             let change = VolumeProposal::RemoveFromIsr { volume, epoch, isr_version, store, incarnation };
             return self.propose(change);
         }
-        if let Some(IsrMember { store, incarnation }) = joiner {
+        if let Some((IsrMember { store, incarnation }, _)) = joiner {
             return self.propose(VolumeProposal::AddToIsr { volume, epoch, isr_version, store, incarnation });
         }
         // Re-read the in-sync set if the pool has removed a member from it. An owner that doesn't write would not

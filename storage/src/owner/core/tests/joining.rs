@@ -21,13 +21,6 @@ fn two_joining() -> Script {
     script
 }
 
-fn idle(script: &mut Script, ticks: u32) {
-    for _ in 0..ticks {
-        script.now += TICK;
-        script.input(Input::Tick);
-    }
-}
-
 #[test]
 fn a_dropped_replica_is_let_go_and_its_successor_joins() {
     let outcome = || {
@@ -35,7 +28,7 @@ fn a_dropped_replica_is_let_go_and_its_successor_joins() {
         let mut config = script.owner.config.clone();
         config.replicas.retain(|replica| replica.store != UNWANTED);
         script.command(Command::Update { config });
-        idle(&mut script, 10);
+        wait(&mut script, 10 * TICK);
         (script.view.isr.len(), script.owner.peers.contains_key(&UNWANTED))
     };
     assert_eq!(outcome(), (2, false));
@@ -45,10 +38,10 @@ fn a_dropped_replica_is_let_go_and_its_successor_joins() {
 #[test]
 fn a_refused_replica_lets_others_go_first_and_then_stops_joining() {
     let mut script = two_joining();
-    idle(&mut script, 5);
+    wait(&mut script, 5 * TICK);
     assert_eq!(script.view.isr.len(), 2);
     assert!(script.owner.is_required(UNWANTED), "the refusal may be temporary");
-    idle(&mut script, 35);
+    wait(&mut script, 35 * TICK);
     assert!(!script.owner.is_required(UNWANTED));
     let stalled = StalledResync { store: UNWANTED, obstacle: ResyncObstacle::Refused };
     assert_eq!(script.owner.faults().stalled, [stalled]);

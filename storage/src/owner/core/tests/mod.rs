@@ -286,6 +286,13 @@ impl Script {
     }
 }
 
+fn wait(script: &mut Script, time: Duration) {
+    for _ in 0..time.as_millis() / TICK.as_millis() {
+        script.now += TICK;
+        script.input(Input::Tick);
+    }
+}
+
 #[test]
 fn a_member_for_which_all_wait_leaves_and_is_left_alone_for_a_while() {
     let mut script = Script::new(2);

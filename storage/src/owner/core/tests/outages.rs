@@ -13,13 +13,6 @@ fn reconnect(script: &mut Script, store: StoreId) {
     script.input(input);
 }
 
-fn wait(script: &mut Script, time: Duration) {
-    for _ in 0..time.as_millis() / TICK.as_millis() {
-        script.now += TICK;
-        script.input(Input::Tick);
-    }
-}
-
 #[test]
 fn the_second_replica_has_a_second_to_follow_the_first() {
     for (delay, members) in [(ms(800), 3), (ms(1_400), 2)] {
