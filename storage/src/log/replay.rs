@@ -11,8 +11,14 @@ use super::{Location, LogError, SegmentId};
 use crate::hashed::block_checksum;
 use crate::safety::Rule;
 use std::io;
+use std::ops::Range;
 use types::BlockIndex;
 use types::limits::BLOCK_BYTES;
+
+/// The rest of a segment is read ahead after this many consecutive batches below this size. A device reads such a batch
+/// sequentially in less time than it takes to fetch its header alone.
+const SMALL_BATCHES: usize = 8;
+const SMALL_BATCH_BYTES: u64 = 64 << 10;
 
 /// A record read during log replay, with the log location of its first data block.
 pub struct ReplayedRecord {
@@ -50,6 +56,29 @@ pub enum ReplayItem {
     Gap,
 }
 
+/// Reads the rest of a segment ahead, at most once.
+struct ReadAhead<'a> {
+    disk: &'a dyn Disk,
+    segment: SegmentId,
+    /// Length of the current series of small batches; `None` after the start.
+    small_batches: Option<usize>,
+}
+
+impl ReadAhead<'_> {
+    fn count_batch(&mut self, bytes: Range<u64>) {
+        let is_small = bytes.end - bytes.start < SMALL_BATCH_BYTES;
+        self.small_batches = self.small_batches.map(|count| if is_small { count + 1 } else { 0 });
+        if self.small_batches == Some(SMALL_BATCHES) {
+            self.start(bytes.end);
+        }
+    }
+
+    fn start(&mut self, offset: u64) {
+        self.small_batches = None;
+        self.disk.read_ahead(self.segment, offset, self.disk.segment_bytes().saturating_sub(offset) as usize);
+    }
+}
+
 /// Replays the log from the batch boundary `from`, passing each record or gap to `take`.
 ///
 /// # Errors
@@ -70,7 +99,10 @@ pub fn replay(disk: &dyn Disk, from: LogEnd, mut take: impl FnMut(ReplayItem)) -
         // are verified when they are read.
         let is_last = index + 1 == segments.len();
         let begin = if Some(segment) == from.segment { from.offset } else { 0 };
-        let mut offset = begin;
+        let (mut offset, mut ahead) = (begin, ReadAhead { disk, segment, small_batches: Some(0) });
+        if is_last {
+            ahead.start(begin);
+        }
         while let Some(found) = next_batch(disk, segment, offset, is_last) {
             let chained = found.header.lsn == end.lsn + 1 && found.header.previous == end.previous;
             // Accept a break in the hash chain at the start of a segment, where a new chain may begin after corruption.
@@ -83,6 +115,7 @@ pub fn replay(disk: &dyn Disk, from: LogEnd, mut take: impl FnMut(ReplayItem)) -
                 damage.push(LogError::Damaged { segment, offset, what });
                 take(ReplayItem::Gap);
             }
+            ahead.count_batch(offset..found.end);
             offset = found.end;
             let (lsn, previous) = (found.header.lsn, found.hash);
             end = LogEnd { segment: Some(segment), offset, lsn, previous };

@@ -1,6 +1,6 @@
 //! Writes, reads and compacts the [journals](super::journal).
 
-use super::cache::{InMemory, MapError, Maps, PageReader};
+use super::cache::{InMemory, MapError, Maps, MissingPage, PageReader};
 use super::journal::{Compaction, LEAF_DELTAS_MAX, page_key};
 use super::page::{JOURNAL_RECORDS, LEAF_BLOCKS, PageError};
 use crate::keys::{PageKey, TreeId};
@@ -29,7 +29,12 @@ impl Maps {
         updates.min(absorbed + updates.div_ceil(JOURNAL_RECORDS as u64))
     }
 
-    /// Restores a tree's deltas from its journal.
+    /// Returns the topmost uncached page on the path to a page of a tree's journal.
+    pub fn missing_for_journal(&mut self, tree: TreeId, number: u64) -> Option<MissingPage> {
+        self.missing_for(page_key(tree, number))
+    }
+
+    /// Restores a tree's deltas from the next pages of its journal.
     ///
     /// # Errors
     /// Fails if a page is unavailable. The tree's content is then unknown.
@@ -39,7 +44,10 @@ impl Maps {
         tree: TreeId,
         pages: Range<u64>,
     ) -> Result<(), MapError> {
-        self.journals.change(tree, |journal| journal.pages = pages.clone());
+        self.journals.change(tree, |journal| {
+            journal.pages =
+                if journal.pages.is_empty() { pages.start } else { journal.pages.start }..pages.end;
+        });
         for key in pages.map(|number| page_key(tree, number)) {
             if !self.load(reader, key)? {
                 return Err(MapError::Page { key, source: PageError::OutOfPlace });

@@ -22,15 +22,15 @@ use super::upkeep_state::{GcState, ScanSchedule, UpkeepBudget};
 use crate::limits::SNAPSHOTS_HELD_MAX;
 use crate::log::format::{BATCH_BLOCKS_MAX, BATCH_RECORDS_MAX};
 use crate::log::{
-    AppendedBatch, Disk, Location, LogEnd, LogError, LogWriter, Record, RecordKind, ReplayItem,
-    ReplayedRecord, SegmentId, Survives, WriteClass, replay,
+    AppendedBatch, Disk, Location, LogEnd, LogError, LogWriter, Record, RecordKind, ReplayedRecord,
+    SegmentId, Survives, WriteClass,
 };
 use crate::map::TreeId;
 use crate::safety::Rule;
 use crate::types::{ReplicaHistory, Tail, VolumeOp};
 use crate::wire::{DATA_BYTES_MAX, FETCH_BLOCKS_MAX};
 use bytes::Bytes;
-use std::collections::{BTreeSet, HashMap, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use types::limits::BLOCK_BYTES;
 use types::{BlockIndex, Epoch, SnapshotId, VolumeId};
@@ -87,23 +87,8 @@ impl<T> Engine<T> {
         let checkpointed_at = from.segment;
         let reader = Reader::new(catalog, disk.clone());
         let mut must_save = reader.change(Catalog::invalidate_entangled);
-        must_save |= reader.change(|catalog| catalog.read_journals(reader.pages(), journals));
-        let mut suspects: Option<HashMap<VolumeId, Tail>> = None;
-        let found = reader.change(|catalog| {
-            let pages = reader.pages();
-            replay(&*disk, from, |replayed| match replayed {
-                ReplayItem::Record(replayed) => {
-                    // If a volume has a resync record after a gap in the log, forget its position from before the gap.
-                    // The resync may have begun inside the gap and changed the volume irreversibly.
-                    if let Some(known) = suspects.as_mut().filter(|_| replayed.record.kind.is_of_resync()) {
-                        known.remove(&replayed.record.volume);
-                    }
-                    catalog.apply(pages, replayed);
-                }
-                ReplayItem::Gap if !Rule::GapIsDistrusted.holds() => {}
-                ReplayItem::Gap => suspects = Some(catalog.least_positions(suspects.as_ref())),
-            })
-        })?;
+        must_save |= reader.read_journals(journals);
+        let (found, suspects) = reader.replay_log(from)?;
         for damage in &found.damage {
             tracing::error!(%damage, "the log is damaged; its replicas will be resynced from that point");
         }

@@ -4,9 +4,7 @@ use super::catalog::Catalog;
 use super::engine::Engine;
 use super::read::reader::lose_map;
 use crate::log::LogError;
-use crate::map::{DELTA_BYTES_MAX, MapError, PageReader, TreeId};
-use crate::safety::Rule;
-use std::ops::Range;
+use crate::map::{DELTA_BYTES_MAX, MapError, TreeId};
 
 /// Number of records that are compacted for each update, so that compaction outpaces the growth of the journals.
 const COMPACTION_PACE: usize = 4;
@@ -64,36 +62,14 @@ impl Catalog {
         self.maps.enable_journals(DELTA_BYTES_MAX);
     }
 
-    /// Reads the journals that a checkpoint names. Returns whether replicas were invalidated.
-    pub(super) fn read_journals(
-        &mut self,
-        pages: &dyn PageReader,
-        journals: Vec<(TreeId, Range<u64>)>,
-    ) -> bool {
-        let mut is_damaged = false;
-        for (tree, numbers) in journals {
-            if let Err(error) = self.maps.read_journal(pages, tree, numbers)
-                && Rule::JournalIsWhole.holds()
-            {
-                self.lose_journal(&error);
-                is_damaged = true;
-            }
-        }
-        if is_damaged {
-            tracing::warn!("reading all block maps of the store to count its live data");
-            self.maps.recount(pages).into_iter().for_each(|tree| self.invalidate_dependents(tree));
-        }
-        is_damaged
-    }
-
     /// Drops a layer without releasing its blocks, because its leaves still list those that its deltas have released.
-    fn lose_journal(&mut self, error: &MapError) {
+    pub(super) fn lose_journal(&mut self, error: &MapError) {
         tracing::error!(%error, "the journal of a map is damaged");
         self.maps.drop_root(error.key().tree);
         self.invalidate_dependents(error.key().tree);
     }
 
-    fn invalidate_dependents(&mut self, tree: TreeId) {
+    pub(super) fn invalidate_dependents(&mut self, tree: TreeId) {
         for volume in self.dependents(vec![tree]) {
             lose_map(self, volume);
         }

@@ -8,7 +8,7 @@
 //! Only [`Store`] uses threads, so the simulation runs the same code.
 //!
 //! Writes: [`worker`] schedules them, [`engine`] appends them to the log, [`catalog`] applies the records, [`discards`]
-//! handles tombstones, and [`checkpoint`] bounds replay at startup.
+//! handles tombstones, and [`checkpoint`] bounds the [`recovery`] at startup.
 //!
 //! Reads: [`views`] resolves blocks, [`page_misses`] loads map pages, [`read::lists`] lists blocks, and [`merged`] and
 //! [`merging`] speed up lookups through many layers.
@@ -44,6 +44,7 @@ mod pending_batch;
 mod promise;
 mod read;
 mod recent;
+mod recovery;
 mod sharing;
 mod space;
 mod state;

@@ -138,7 +138,10 @@ impl Reader {
 
 impl Catalog {
     /// Returns the uncached pages needed to apply `records`: for each leaf, the topmost missing page on its path.
-    fn missed_by(&mut self, records: &[Record]) -> Vec<MissingPage> {
+    pub(super) fn missed_by<'a>(
+        &mut self,
+        records: impl IntoIterator<Item = &'a Record>,
+    ) -> Vec<MissingPage> {
         let mut missed = Vec::new();
         for record in records {
             let trees = match &record.kind {

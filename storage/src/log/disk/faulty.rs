@@ -69,6 +69,10 @@ impl<D: Disk> Disk for FaultyDisk<D> {
         }
     }
 
+    fn read_ahead(&self, segment: SegmentId, offset: u64, len: usize) {
+        self.disk.read_ahead(segment, offset, len);
+    }
+
     fn sync(&self, segment: SegmentId) -> io::Result<()> {
         self.faults.around_sync(|| self.disk.sync(segment))
     }

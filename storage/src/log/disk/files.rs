@@ -39,6 +39,9 @@ const UNCACHED_OPEN_MAX: usize = 16;
 /// Maximum number of buffers in one vectored write (the kernel's `IOV_MAX`).
 const PARTS_MAX: usize = 1024;
 
+/// Size of one read-ahead request. The kernel truncates a longer one to the device's limit.
+const READ_AHEAD_BYTES: usize = 128 << 10;
+
 /// Delay before retrying a write that failed with `EAGAIN`.
 const PAUSE: Duration = Duration::from_millis(1);
 
@@ -299,9 +302,12 @@ impl Disk for FileDisk {
     }
 
     fn read_ahead(&self, segment: SegmentId, offset: u64, len: usize) {
-        let advise = |file: Arc<File>| advise(&file, offset..offset + len as u64, libc::POSIX_FADV_WILLNEED);
         // The read itself reports any error.
-        drop(self.file_to_read(segment).and_then(advise));
+        let Ok(file) = self.file_to_read(segment) else { return };
+        let end = offset + len as u64;
+        for from in (offset..end).step_by(READ_AHEAD_BYTES) {
+            drop(advise(&file, from..end.min(from + READ_AHEAD_BYTES as u64), libc::POSIX_FADV_WILLNEED));
+        }
     }
 
     fn sync(&self, segment: SegmentId) -> io::Result<()> {
