@@ -111,6 +111,8 @@ pub enum Rule {
     ResumeCutsTail,
     /// A resumed resync copies the blocks before its cursor that have changed meanwhile.
     ResumeCopiesChanges,
+    /// The index of void blocks follows them through merges and restarts.
+    VoidsStayIndexed,
 }
 
 impl Rule {

@@ -7,6 +7,7 @@ use super::page::{BlockAddress, Child, PAGE_BYTES, Page, PageError};
 use crate::keys::{PageKey, TreeId};
 use crate::log::SegmentId;
 use crate::safety::Rule;
+use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::io;
 use types::Sequence;
@@ -92,6 +93,15 @@ pub type LiveCounts = BTreeMap<SegmentId, u64>;
 /// Address and checksum of a tree's root page, as stored in a checkpoint.
 pub type Root = Option<(BlockAddress, u64)>;
 
+/// The leaves of one tree that may have void entries.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub enum VoidLeaves {
+    /// The leaves with these indexes.
+    Listed(BTreeSet<u64>),
+    /// All leaves with a later write. A checkpoint below level 7 has no list.
+    After(Sequence),
+}
+
 pub(super) struct Slot {
     pub(super) page: Page,
     pub(super) dirty: bool,
@@ -117,6 +127,8 @@ pub struct Maps {
     /// How many of the blocks counted in `live` are pages of merged maps.
     live_merged: LiveCounts,
     pub held: Held,
+    /// The trees that may have void entries.
+    pub voids: BTreeMap<TreeId, VoidLeaves>,
     pages_max: usize,
 }
 

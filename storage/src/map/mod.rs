@@ -27,6 +27,7 @@ mod merged;
 mod page;
 mod recount;
 mod tree;
+mod voids;
 mod walk;
 mod writeback;
 
@@ -34,7 +35,7 @@ mod writeback;
 mod tests;
 
 pub use crate::keys::{BlockVersion, PageKey, TreeId};
-pub use cache::{InMemory, LiveCounts, MapError, Maps, MissingPage, PageReader, Root};
+pub use cache::{InMemory, LiveCounts, MapError, Maps, MissingPage, PageReader, Root, VoidLeaves};
 pub use hash::QuickHash;
 pub use held::{Held, WriteRange};
 pub use journal::DELTA_BYTES_MAX;

@@ -389,13 +389,13 @@ fn a_voided_block_is_remembered_until_any_version_takes_its_place() {
     maps.void_after(&disk, TREE, Sequence(9)).unwrap();
     disk.checkpoint(&mut maps);
     maps.void_after(&disk, TREE, Sequence(9)).unwrap();
-    let voided = |maps: &mut Maps| maps.voided(&disk, TREE, Sequence(9), ALL, 9).unwrap().blocks;
+    let voided = |maps: &mut Maps| maps.voided(&disk, TREE, ALL, 9).unwrap().blocks;
     assert_eq!(voided(&mut maps), [1, 300].map(BlockIndex));
     assert_eq!(changed(&mut maps, &disk, Sequence(1)..=Sequence(99), ALL, 9), [BlockIndex(2)]);
     assert_eq!(maps.live()[&DATA], 1, "what is void is needed no more");
     assert!(put(&mut maps, &disk, 1, version(1, 3), Some(4)), "an older version too");
     assert_eq!(voided(&mut maps), [BlockIndex(300)]);
-    maps.forget_voids(&disk, TREE, Sequence(9)).unwrap();
+    maps.forget_voids(&disk, TREE).unwrap();
     assert!(voided(&mut maps).is_empty());
     assert_eq!(maps.get(&disk, TREE, BlockIndex(300)).unwrap(), None);
     assert_eq!(maps.get(&disk, TREE, BlockIndex(1)).unwrap().unwrap().version, version(1, 3));
@@ -472,7 +472,7 @@ proptest! {
                 Step::Truncate { back } => {
                     let after = Sequence(sequence.saturating_sub(back));
                     maps.void_after(&disk, TREE, after).unwrap();
-                    maps.forget_voids(&disk, TREE, after).unwrap();
+                    maps.forget_voids(&disk, TREE).unwrap();
                     model.retain(|_, entry| entry.version.sequence <= after);
                 }
                 Step::Tidy => {

@@ -1,4 +1,4 @@
-//! Leaf-by-leaf traversal of map trees: listing, voiding, merging and releasing blocks in bulk.
+//! Leaf-by-leaf traversal of map trees: listing, merging and releasing blocks in bulk.
 
 use super::cache::{MapError, Maps, PageReader};
 use super::journal::JOURNAL_BLOCK;
@@ -32,23 +32,7 @@ impl Maps {
         let after = Sequence(written.start().0.saturating_sub(1));
         let is_changed =
             |entry: &Entry| entry.content != Content::Void && written.contains(&entry.version.sequence);
-        self.list(reader, tree, after, range, limit, is_changed)
-    }
-
-    /// Returns up to `limit` void blocks in `range`, and where to continue the listing. Searches only the subtrees
-    /// written after sequence `after`.
-    ///
-    /// # Errors
-    /// Fails if a map page is unavailable.
-    pub fn voided(
-        &mut self,
-        reader: &dyn PageReader,
-        tree: TreeId,
-        after: Sequence,
-        range: Range<BlockIndex>,
-        limit: usize,
-    ) -> Result<ListSlice, MapError> {
-        self.list(reader, tree, after, range, limit, |entry| entry.content == Content::Void)
+        self.list(|maps, from| maps.next_leaf(reader, tree, from, after), range, limit, is_changed)
     }
 
     /// Returns one slice of at most `limit` blocks of `range` whose entry is not a tombstone.
@@ -62,14 +46,14 @@ impl Maps {
         range: Range<BlockIndex>,
         limit: usize,
     ) -> Result<ListSlice, MapError> {
-        self.list(reader, tree, Sequence(0), range, limit, |entry| entry.content != Content::Zero)
+        let next = |maps: &mut Self, from| maps.next_leaf(reader, tree, from, Sequence(0));
+        self.list(next, range, limit, |entry| entry.content != Content::Zero)
     }
 
-    fn list(
+    /// Lists the `wanted` blocks of the leaves that `next_leaf` finds and loads.
+    pub(super) fn list(
         &mut self,
-        reader: &dyn PageReader,
-        tree: TreeId,
-        after: Sequence,
+        next_leaf: impl Fn(&mut Self, u64) -> Result<Option<PageKey>, MapError>,
         range: Range<BlockIndex>,
         limit: usize,
         wanted: impl Fn(&Entry) -> bool,
@@ -77,7 +61,7 @@ impl Maps {
         let mut blocks = Vec::new();
         let mut from = range.start.0;
         for _ in 0..SLICE_LEAVES {
-            let leaf = match self.next_leaf(reader, tree, from, after) {
+            let leaf = match next_leaf(self, from) {
                 // If a map page is not cached, return the blocks found so far, so that the scan need not repeat them
                 // once the page is loaded.
                 Err(MapError::Missing(_)) if from > range.start.0 => {
@@ -102,67 +86,6 @@ impl Maps {
             from = first + LEAF_BLOCKS;
         }
         Ok(ListSlice { blocks, next: (from < range.end.0).then_some(BlockIndex(from)) })
-    }
-
-    /// Marks all blocks written after sequence number `after` as void, i.e. to be fetched again from another replica.
-    /// Returns whether any visited block is void afterwards.
-    ///
-    /// # Errors
-    /// Fails if a map page is unavailable; blocks already voided stay void.
-    pub fn void_after(
-        &mut self,
-        reader: &dyn PageReader,
-        tree: TreeId,
-        after: Sequence,
-    ) -> Result<bool, MapError> {
-        self.change_after(reader, tree, after, |entry| {
-            // Mark the block's entry as void instead of removing it. The block's previous version may be gone from this
-            // store, so the right content must come from another replica.
-            Rule::VoidIsRemembered.holds().then_some(Entry { content: Content::Void, ..entry })
-        })
-    }
-
-    /// Removes the map entries of voided blocks that were written after sequence number `after`.
-    ///
-    /// # Errors
-    /// Fails if a map page is unavailable.
-    pub fn forget_voids(
-        &mut self,
-        reader: &dyn PageReader,
-        tree: TreeId,
-        after: Sequence,
-    ) -> Result<(), MapError> {
-        let without_void = |entry: Entry| (entry.content != Content::Void).then_some(entry);
-        self.change_after(reader, tree, after, without_void).map(drop)
-    }
-
-    /// Applies `change` to each map entry written after sequence `after`. Returns whether the visited leaves contain a
-    /// void entry afterwards.
-    fn change_after(
-        &mut self,
-        reader: &dyn PageReader,
-        tree: TreeId,
-        after: Sequence,
-        change: impl Fn(Entry) -> Option<Entry>,
-    ) -> Result<bool, MapError> {
-        let (mut from, mut has_void) = (0, false);
-        while let Some(leaf) = self.next_leaf(reader, tree, from, after)? {
-            for slot in 0..LEAF_BLOCKS {
-                let Some(old) = self.page(leaf).entry(at(slot)) else { continue };
-                let new = if old.version.sequence > after { change(old) } else { Some(old) };
-                has_void |= new.is_some_and(|new| new.content == Content::Void);
-                if new == Some(old) {
-                    continue;
-                }
-                self.touch(leaf, Sequence(0));
-                self.page_mut(leaf).set_entry(at(slot), new);
-                self.release(old.content.place());
-                self.count_held(tree, old.content.place(), new.and_then(|new| new.content.place()));
-            }
-            self.shrink();
-            from = leaf.first_block() + LEAF_BLOCKS;
-        }
-        Ok(has_void)
     }
 
     /// Frees part of a map tree: up to `leaves` leaf pages and their data blocks. Returns `true` once the whole tree is
@@ -231,6 +154,9 @@ impl Maps {
                 self.page_mut(below).set_entry(at(slot), Some(entry));
                 self.count_held(into, old, entry.content.place());
                 self.count_held(tree, entry.content.place(), None);
+                if Rule::VoidsStayIndexed.holds() {
+                    self.index_void(below, entry);
+                }
                 newest = newest.max(entry.version.sequence);
             }
             self.touch(below, newest);
@@ -304,8 +230,10 @@ impl Maps {
             let Some((above, slot)) = key.parent() else { return };
             self.touch(above, Sequence(0));
             self.page_mut(above).set_child(slot, Child::default());
-            let is_empty = |slot: usize| self.page(above).child(slot) == Child::default();
-            if above.parent().is_none() || !(0..NODE_CHILDREN as usize).all(is_empty) {
+            // Trees are emptied from their start, so a remaining child is found at once after `slot`.
+            let (page, slots) = (self.page(above), (slot..NODE_CHILDREN as usize).chain(0..slot));
+            let is_empty = slots.map(|slot| page.child(slot)).all(|child| child == Child::default());
+            if above.parent().is_none() || !is_empty {
                 return;
             }
             key = above;
@@ -318,6 +246,7 @@ impl Maps {
         self.journals.remove(tree);
         self.drop_tree(tree);
         self.held.forget(tree);
+        self.voids.remove(&tree);
         self.roots.remove(&tree);
         true
     }
@@ -368,16 +297,15 @@ impl Maps {
         if key.level == 0 {
             return Ok(Some(key));
         }
-        for slot in 0..NODE_CHILDREN as usize {
-            let below = key.child(slot);
-            if self.page(key).child(slot).newest <= after || below.first_block() + below.blocks() <= from {
-                continue;
-            }
-            if let Some(leaf) = self.next_leaf_below(reader, below, from, after, leaves)? {
+        let mut slots =
+            (from.saturating_sub(key.first_block()) / key.child(0).blocks()..NODE_CHILDREN).map(at);
+        loop {
+            let page = self.page(key);
+            let Some(slot) = slots.find(|slot| page.child(*slot).newest > after) else { return Ok(None) };
+            if let Some(leaf) = self.next_leaf_below(reader, key.child(slot), from, after, leaves)? {
                 return Ok(Some(leaf));
             }
         }
-        Ok(None)
     }
 }
 

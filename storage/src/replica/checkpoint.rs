@@ -11,12 +11,14 @@ use super::catalog::Catalog;
 use super::files::SmallFiles;
 use super::layers::{Layer, Layers};
 use super::recent::{RecentWrite, WritePayload};
-use super::state::{PassProgress, Replica};
+use super::state::Replica;
 use super::volume::{Snapshot, Volume};
 use crate::log::{Location, LogEnd, SegmentId};
-use crate::map::{BlockAddress, Maps, TreeId, WriteRange};
-use crate::types::{Tail, VolumeOp};
+use crate::map::{BlockAddress, Maps, TreeId, VoidLeaves, WriteRange};
+use crate::safety::Rule;
+use crate::types::{Bookmark, Tail, VolumeOp};
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 use std::io;
 use std::ops::Range;
 use types::{BlockIndex, Sequence, SnapshotId, VolumeId};
@@ -75,7 +77,8 @@ pub struct DiskCheckpoint {
 struct Extension {
     /// The page numbers of each layer's journal.
     journals: Vec<(TreeId, Range<u64>)>,
-    resyncs: Vec<(VolumeId, PassProgress)>,
+    resyncs: Vec<(VolumeId, Bookmark)>,
+    voids: BTreeMap<TreeId, VoidLeaves>,
     /// One for each layer, in the same order.
     ranges: Vec<Option<WriteRange>>,
 }
@@ -226,6 +229,7 @@ impl DiskCheckpoint {
             extension: catalog.is_upgraded.then(|| Extension {
                 ranges: catalog.layers.iter().map(|(tree, _)| catalog.maps.held.of(tree).1).collect(),
                 journals: catalog.maps.journal_pages().collect(),
+                voids: catalog.maps.voids.clone(),
                 resyncs: catalog
                     .volumes
                     .iter()
@@ -272,7 +276,12 @@ impl DiskCheckpoint {
         if self.extension.is_some() {
             catalog.upgrade();
         }
-        let Extension { journals, resyncs, ranges } = self.extension.unwrap_or_default();
+        let Extension { journals, resyncs, voids, ranges } = self
+            .extension
+            .unwrap_or_else(|| Extension { voids: unlisted_voids(&catalog), ..Extension::default() });
+        if Rule::VoidsStayIndexed.holds() {
+            catalog.maps.voids = voids;
+        }
         let ranges = ranges.into_iter().chain(std::iter::repeat(Some(WriteRange::UNKNOWN)));
         for ((tree, blocks), range) in held.into_iter().zip(ranges) {
             catalog.maps.held.count(tree, 0, blocks);
@@ -283,6 +292,21 @@ impl DiskCheckpoint {
         }
         LoadedCheckpoint { end, next_segment: self.next_segment, catalog, journals }
     }
+}
+
+/// Returns bounds on the void blocks for a checkpoint that lists none. Only an incomplete replica has any.
+fn unlisted_voids(catalog: &Catalog) -> BTreeMap<TreeId, VoidLeaves> {
+    let mut voids = BTreeMap::new();
+    for (id, volume) in catalog.volumes.iter().filter(|(_, volume)| volume.replica.is_incomplete()) {
+        let cut = volume.replica.tail().sequence;
+        let is_whole = |tree| volume.snapshots.values().any(|it| it.tree == tree && it.tail.sequence <= cut);
+        let open = catalog
+            .layers
+            .chain(volume.top)
+            .take_while(|(tree, layer)| layer.volume == *id && !is_whole(*tree));
+        voids.extend(open.map(|(tree, _)| (tree, VoidLeaves::After(cut))));
+    }
+    voids
 }
 
 impl DiskVolume {

@@ -264,12 +264,12 @@ fn some_void(
     from: BlockIndex,
 ) -> Result<(u64, Option<BlockIndex>), MapError> {
     let Some(volume) = catalog.volumes.get(&id) else { return Ok((0, None)) };
-    let (top, after) = (volume.top, volume.replica.tail().sequence);
+    let top = volume.top;
     let own = catalog.layers.chain(top).filter(|(_, layer)| layer.volume == id);
     let mut lists = Vec::new();
     for tree in own.map(|(tree, _)| tree).collect::<Vec<TreeId>>() {
         let range = from..BlockIndex(BLOCKS_MAX);
-        lists.push(catalog.maps.voided(pages, tree, after, range, LOOKUP_BLOCKS)?);
+        lists.push(catalog.maps.voided(pages, tree, range, LOOKUP_BLOCKS)?);
     }
     let ListSlice { blocks, next } = ListSlice::union(lists, LOOKUP_BLOCKS);
     let mut count = 0;

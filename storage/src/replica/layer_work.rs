@@ -12,7 +12,8 @@ use types::VolumeId;
 
 impl<T> Engine<T> {
     /// Does one step of background layer maintenance, first prefetching its map pages without the catalog lock.
-    pub(super) fn tidy_layers(&mut self, leaves: usize) {
+    /// Returns whether there was one to do.
+    pub(super) fn tidy_layers(&mut self, leaves: usize) -> bool {
         let ahead = self.reader.change(|catalog| {
             catalog.replan();
             catalog.work.zip(catalog.prefetch_plan())
@@ -27,7 +28,9 @@ impl<T> Engine<T> {
                 self.reader.prefetch_leaves(tree, from, leaves, &beside);
             }
             self.reader.change(|catalog| catalog.tidy_layers(self.reader.pages(), leaves));
+            return true;
         }
+        false
     }
 }
 
@@ -76,7 +79,6 @@ impl Catalog {
                 if done {
                     self.layers.remove(tree);
                     self.compared.remove(&tree);
-                    self.without_voids.remove(&tree);
                     self.unmergeable.remove(&tree);
                 }
                 done
@@ -125,12 +127,7 @@ impl Catalog {
         self.work = self.next_work().or_else(|| self.next_merged_work());
         match self.work {
             Some(LayerWork::Release(tree)) => self.merged.leave(tree),
-            Some(LayerWork::Merge { tree, into }) => {
-                self.merged.merge(tree, into);
-                if !self.without_voids.contains(&tree) {
-                    self.without_voids.remove(&into);
-                }
-            }
+            Some(LayerWork::Merge { tree, into }) => self.merged.merge(tree, into),
             Some(LayerWork::Compare { .. } | LayerWork::Add { .. } | LayerWork::ReleaseMerged(_)) | None => {}
         }
     }
@@ -191,7 +188,6 @@ impl Catalog {
         // Layer `into` now holds more blocks, so forget the earlier searches for shadowed blocks in both layers.
         self.compared.remove(&tree);
         self.compared.remove(&into);
-        self.without_voids.remove(&tree);
         self.layers.merged(tree, into);
     }
 }

@@ -13,7 +13,6 @@
 use crate::limits::SNAPSHOTS_HELD_MAX;
 use crate::safety::Rule;
 use crate::types::{Bookmark, Tail};
-use serde::{Deserialize, Serialize};
 use types::{Epoch, Sequence};
 
 /// Identifies one attachment of a volume owner to a replica, so that operations from an earlier attachment can be
@@ -41,15 +40,7 @@ pub struct Replica {
     /// position repairs the replica.
     lost_after: Option<Tail>,
     /// What the current pass of a resync has copied beyond `incomplete_after`.
-    pub(crate) progress: Option<PassProgress>,
-}
-
-/// The progress of a resync pass, as a checkpoint stores it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct PassProgress {
-    pub bookmark: Bookmark,
-    /// All void blocks were written after this, so a search for them can skip most of what has been copied.
-    pub voids_after: Sequence,
+    pub(crate) progress: Option<Bookmark>,
 }
 
 /// The reason why a replica refused an operation. The owner must attach again, unless it is fenced.
@@ -88,11 +79,6 @@ impl Replica {
     #[must_use]
     pub fn last_write(&self) -> Tail {
         self.tail
-    }
-
-    /// Returns a sequence number after which all of the replica's void blocks were written.
-    pub(crate) fn voids_after(&self) -> Sequence {
-        self.progress.map_or(self.tail().sequence, |progress| progress.voids_after)
     }
 
     /// Returns whether a resync of this replica has started but not completed.

@@ -48,6 +48,10 @@ pub struct RamDisk {
     pub sync_fails: AtomicBool,
     /// Total number of bytes written to this test disk.
     pub written: AtomicU64,
+    /// Number of reads that no read-ahead has announced, each of which waits for the device alone.
+    serial_reads: AtomicU64,
+    /// The offsets of the blocks that have been read ahead.
+    announced: Mutex<HashSet<(SegmentId, u64)>>,
     /// The threads that have written to this disk.
     pub writers: Mutex<HashSet<ThreadId>>,
     /// The pending asynchronous reads, if deferring is enabled.
@@ -73,6 +77,8 @@ impl RamDisk {
             segments_max,
             sync_fails: AtomicBool::new(false),
             written: AtomicU64::new(0),
+            serial_reads: AtomicU64::new(0),
+            announced: Mutex::default(),
             writers: Mutex::default(),
             late: Mutex::default(),
             meanwhile: Mutex::default(),
@@ -190,12 +196,19 @@ impl Disk for RamDisk {
 
     fn read(&self, segment: SegmentId, offset: u64, out: &mut [u8]) -> io::Result<()> {
         self.run_read_hook();
+        let is_announced = self.announced.lock().unwrap().contains(&(segment, offset));
+        self.serial_reads.fetch_add(u64::from(!is_announced), Ordering::Relaxed);
         let at = usize::try_from(offset).unwrap();
         match self.cached.lock().unwrap().get(&segment) {
             Some(cached) => out.copy_from_slice(&cached[at..at + out.len()]),
             None => return self.read_device(segment, offset, out),
         }
         Ok(())
+    }
+
+    fn read_ahead(&self, segment: SegmentId, offset: u64, len: usize) {
+        let offsets = (offset..offset + len as u64).step_by(BLOCK_BYTES);
+        self.announced.lock().unwrap().extend(offsets.map(|offset| (segment, offset)));
     }
 
     fn read_async(&self, segment: SegmentId, offset: u64, len: usize, done: ReadDone) {
@@ -337,6 +350,15 @@ impl Store {
         for _ in 0..200 {
             self.engine.commit(&mut |(), _| {}).unwrap();
         }
+    }
+
+    /// Empties all caches, and returns the number of reads for which `work` waits one after another.
+    pub fn serial_reads(&mut self, work: impl FnOnce(&mut Self)) -> u64 {
+        self.engine.reader().forget_map_pages();
+        self.disk.announced.lock().unwrap().clear();
+        self.disk.serial_reads.store(0, Ordering::Relaxed);
+        work(self);
+        self.disk.serial_reads.load(Ordering::Relaxed)
     }
 
     pub fn segments(&self) -> usize {

@@ -295,10 +295,9 @@ impl Owner {
         let result =
             match reading {
                 ReadQuery::NextWrite { after } => self.read_next_write(reader, after),
-                ReadQuery::Bookmark => Ok((
-                    Answer::Bookmark(reader.position(self.volume).0.progress.map(|it| it.bookmark)),
-                    Bytes::new(),
-                )),
+                ReadQuery::Bookmark => {
+                    Ok((Answer::Bookmark(reader.position(self.volume).0.progress), Bytes::new()))
+                }
                 ReadQuery::Verify { view, from } => self.verify(reader, view, from),
                 ReadQuery::Inspect { view, block } => self.inspect(reader, view, block),
                 ReadQuery::Allocated { view, from, end } => {

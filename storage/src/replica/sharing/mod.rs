@@ -119,7 +119,6 @@ impl Catalog {
             let next =
                 Layer { volume: relative, parent: Some(base), begun: at.sequence, reset_at: Sequence(0) };
             self.layers.add(record.layer, next);
-            self.without_voids.insert(record.layer);
             self.volume(relative).top = record.layer;
         }
         self.layers.add(top, Layer { parent: Some(base), ..layer });
@@ -142,7 +141,7 @@ impl Catalog {
     fn has_inherited_voids(&self, id: VolumeId) -> bool {
         self.volumes.get(&id).filter(|volume| volume.cloned_at.is_some()).is_some_and(|volume| {
             let layers = self.since_snapshot(id, volume.top);
-            layers.iter().any(|(tree, layer)| layer.volume == id && !self.without_voids.contains(tree))
+            layers.iter().any(|(tree, layer)| layer.volume == id && self.maps.voids.contains_key(tree))
         })
     }
 }

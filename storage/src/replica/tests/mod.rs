@@ -24,6 +24,7 @@ mod disk;
 mod full;
 mod incomplete;
 mod journals;
+mod large;
 mod layer_ids;
 mod resumes;
 mod thin;

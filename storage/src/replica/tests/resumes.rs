@@ -19,7 +19,7 @@ fn bookmarked(mut store: Store, written: u64) -> Store {
 }
 
 fn cursor(store: &Store) -> Option<u64> {
-    Some(store.engine.reader().position(VOLUME).0.progress?.bookmark.cursor.0)
+    Some(store.engine.reader().position(VOLUME).0.progress?.cursor.0)
 }
 
 #[test]
