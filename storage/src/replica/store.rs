@@ -264,6 +264,7 @@ fn run(worker: &Worker, mut queue: mpsc::Receiver<Message>) -> Result<(), LogErr
                 let mut teller = Completer::default();
                 desk.engine.commit(&mut |waiter, completion| teller.complete(waiter, completion))?;
                 teller.send();
+                desk.engine.tidy_layers_while(|| queue.is_empty());
                 Duration::ZERO
             }
         };

@@ -48,6 +48,10 @@ const CHEAP_DIVISOR: usize = 8;
 /// one leaf to this budget.
 const LEAVES_MIN: usize = 8;
 
+/// Number of such steps between two commits of an idle store, which sleeps for a millisecond before each. They dirty fewer
+/// pages than a commit writes ahead.
+const IDLE_LAYER_STEPS: usize = STEP_PAGES / 2 / LEAVES_MIN;
+
 /// Amount of unsynced log at which the store syncs without being asked. The writes in flight bridge a sync of this size,
 /// whereas that of a whole segment leaves the owners and the network idle. It also bounds what a guest's flush waits for.
 const UNSYNCED_BYTES_MAX: u64 = 8 << 20;
@@ -65,6 +69,16 @@ impl<T> Engine<T> {
         self.advance_checkpoint(should_scan)?;
         self.remove_some(share);
         if self.log.unsynced_bytes() >= UNSYNCED_BYTES_MAX { self.sync() } else { Ok(()) }
+    }
+
+    /// Continues the work on layers while the store `is_idle`.
+    pub(super) fn tidy_layers_while(&mut self, is_idle: impl Fn() -> bool) {
+        for _ in (0..IDLE_LAYER_STEPS).take_while(|_| is_idle()) {
+            self.reader.yield_to_waiters();
+            if !self.tidy_layers(LEAVES_MIN) {
+                return;
+            }
+        }
     }
 
     /// Starts or continues an incremental checkpoint. Each commit writes only some dirty map pages, so that writers
