@@ -4,7 +4,7 @@
 //!
 //! | headroom in segments | |
 //! |---|---|
-//! | 4½, and a quarter of the other space without live data | garbage collection keeps this much free † |
+//! | 4½, or about a quarter of the space without live data | garbage collection keeps this much free † |
 //! | 4 | each collected segment is freed at once |
 //! | 3½ | the disk is full: owners issue no more data, and resyncs stop † |
 //! | 1½ | data that was already in flight is refused |
@@ -30,6 +30,9 @@ const SHORT_SEGMENTS: u64 = 4;
 /// Garbage collection keeps one part in this many of the space without live data free. The rest may hold garbage, which
 /// makes collection cheaper.
 const FREE_SHARE_DIVISOR: u64 = 4;
+
+/// Number of the segments below the floors that count toward that share.
+const FLOOR_SEGMENTS: u64 = 3;
 
 /// Headroom, in half segments, below which the disk counts as full. Half a segment absorbs the writes in flight, so
 /// that three segments stay free: two for the disk's reserve, and one for a Raft log on the same file system.
@@ -91,7 +94,9 @@ impl<T> Engine<T> {
         let segment = self.segment_blocks();
         let above_full = self.expected_headroom().saturating_sub(FULL_HALF_SEGMENTS * segment / 2);
         let spare = above_full.saturating_add(self.garbage_blocks()).saturating_sub(segment);
-        let target = segment + spare / FREE_SHARE_DIVISOR;
+        // Without journals, a checkpoint may rewrite the whole map, and pays off only after several victims.
+        let included = if self.reader.look(|catalog| catalog.is_upgraded) { FLOOR_SEGMENTS } else { 0 };
+        let target = segment + (spare / FREE_SHARE_DIVISOR).saturating_sub(included * segment);
         target
             .checked_sub(above_full)
             .map(|missing| 100 * missing / target)

@@ -14,6 +14,7 @@ use crate::hashed::HashedBlocks;
 use crate::limits::ZERO_BLOCKS_MAX;
 use crate::log::Disk;
 use crate::log::disk::DiskUsage;
+use crate::map::DELTA_BYTES_MAX;
 use crate::replica::{Checkpoints, Engine, Op, OpCompletion, OpKind, Promises, Session};
 use crate::safety::Rule;
 use crate::types::{ReplicaHistory, Tail, View, VolumeOp};
@@ -83,8 +84,12 @@ impl Run {
         self.volumes.entry(id).or_default()
     }
 
-    /// Submits and commits an operation, and returns whether the store admitted it.
     fn submit(&mut self, volume: VolumeId, kind: OpKind) -> bool {
+        self.submit_all(volume, [kind])
+    }
+
+    /// Submits and commits a batch of operations, and returns whether the store admitted it.
+    fn submit_all(&mut self, volume: VolumeId, kinds: impl IntoIterator<Item = OpKind>) -> bool {
         let session = *self.sessions.entry(volume).or_insert_with(|| {
             self.engine
                 .attach(volume, EPOCH, ReplicaHistory::Blank, &mut |(), _| {})
@@ -94,7 +99,9 @@ impl Run {
         });
         let mut answer = None;
         let mut tell = |(), completion| answer = Some(completion);
-        self.engine.gather(Op { volume, session, kind, waiter: () }, &mut tell).unwrap();
+        for kind in kinds {
+            self.engine.gather(Op { volume, session, kind, waiter: () }, &mut tell).unwrap();
+        }
         self.engine.commit(&mut tell).unwrap();
         let Some(OpCompletion::Mark(mark)) = answer else { panic!("{volume} got the answer {answer:?}") };
         self.is_full = mark.full;
@@ -124,6 +131,24 @@ impl Run {
             self.volume(id).live.extend(blocks.map(|block| (block, number)));
         }
         written.is_some()
+    }
+
+    /// Writes 16 random blocks below `end` in one batch, for which the disk must have space.
+    fn scatter(&mut self, id: VolumeId, end: u64) {
+        let writes: [OpKind; 16] = std::array::from_fn(|_| {
+            let (number, first) = (self.fresh(), BlockIndex(self.random.below(end)));
+            let volume = self.volume(id);
+            volume.last += 1;
+            volume.live.insert(first.0, number);
+            let content = Some(HashedBlocks::new(id, first, block_of(number, first.0).into()));
+            OpKind::Write {
+                tail: Tail { epoch: EPOCH, sequence: Sequence(volume.last) },
+                first,
+                count: 1,
+                content,
+            }
+        });
+        assert!(self.submit_all(id, writes) && !self.is_full, "the disk is full after {} writes", self.next);
     }
 
     fn discard(&mut self, id: VolumeId, blocks: Range<u64>) -> bool {
@@ -370,4 +395,37 @@ fn age(seed: u64) -> Result<(), String> {
 fn overwrites_alone_never_fill_a_disk() {
     assert_eq!(age(env_number("SPACE_SEED").unwrap_or(0)), Ok(()));
     assert!(Rule::CollectionKeepsPace.taken_out(|| age(0)).is_err());
+}
+
+/// A scale model of 8 TB: the memory for deltas shrinks with the disk, and the limit of dirty pages with the segments. Most
+/// updates then rewrite a map page, and so do most relocations.
+#[test]
+#[ignore = "writes 70 GiB to a disk in memory: `cargo xtask test --long`"]
+fn overwrites_never_fill_a_disk_that_has_outgrown_its_journals() {
+    const DISK_BYTES: u64 = 2 << 30;
+    const DELTA_BYTES: usize = DELTA_BYTES_MAX / (8_000_000_000_000 / DISK_BYTES) as usize;
+    for percent in [70, 80] {
+        let (mut run, id, blocks) = (Run::new(0), VolumeId(1), DISK_BYTES / 4096 * percent / 100 / 64 * 64);
+        let segment_blocks = run.disk.segment_bytes() / 4096;
+        run.disk.set_capacity(DISK_BYTES / run.disk.segment_bytes());
+        run.engine.upgrade_format().unwrap();
+        assert!((0..blocks).step_by(64).all(|first| run.write(id, first..first + 64)));
+        let written = |run: &Run| run.engine.segments().last().unwrap().0 * segment_blocks;
+        for pass in 1..=3 {
+            run.engine.reader().change(|catalog| catalog.maps.enable_journals(DELTA_BYTES));
+            let before = written(&run);
+            for _ in 0..blocks / 16 {
+                run.scatter(id, blocks);
+                if run.engine.dirty_pages() as u64 > segment_blocks * 3 / 2 {
+                    run.engine.checkpoint().unwrap();
+                }
+            }
+            eprintln!(
+                "{percent} %, pass {pass}: amplification {:.1}",
+                (written(&run) - before) as f64 / blocks as f64
+            );
+            run.restart();
+        }
+        run.check_blocks(blocks);
+    }
 }

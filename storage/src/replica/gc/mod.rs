@@ -42,14 +42,20 @@ mod victims;
 /// collection outpaces the writes.
 const PACE_PERCENT: u64 = 125;
 
-/// Increase of the pace for each percent of the target headroom that is missing. It pays for headers and map pages.
-const PACE_PER_SHORTFALL: u64 = 4;
+/// Returns the pace for a shortfall of the headroom: about 3 times the data at 25 %, 8 times at 50 %, and 45 times just
+/// before the disk is full. It also pays for headers and map pages, which on a large disk can be five times the data.
+fn pace_percent(shortfall_percent: u64) -> u64 {
+    PACE_PERCENT + 4 * shortfall_percent + shortfall_percent.pow(3) / 250
+}
 
 /// Number of blocks of the segment being garbage-collected that are scanned in a commit that has no writes.
 const SCAN_BLOCKS_MIN: usize = 64;
 
 /// Maximum number of blocks in a batch of relocations, since guests wait while it is written.
 const COPY_BLOCKS_MAX: usize = 256;
+
+/// Usual size of the header of such a batch.
+const COPY_HEADER_BLOCKS: u64 = 2;
 
 const _: () = assert!(OP_BLOCKS_MAX <= COPY_BLOCKS_MAX && COPY_BLOCKS_MAX <= BATCH_BLOCKS_MAX);
 
@@ -61,9 +67,12 @@ struct RelocationBatch {
 }
 
 impl RelocationBatch {
-    fn is_full(&self, next_blocks: usize) -> bool {
-        self.data.len() / BLOCK_BYTES + next_blocks > COPY_BLOCKS_MAX
-            || self.records.len() >= BATCH_RECORDS_MAX
+    /// Returns whether the batch must be written before it takes more blocks. It ends where the current segment does,
+    /// whose remaining `room` would otherwise stay unused.
+    fn is_full(&self, next_blocks: usize, room: usize) -> bool {
+        let blocks = self.data.len() / BLOCK_BYTES;
+        let blocks_max = if blocks <= room { room.min(COPY_BLOCKS_MAX) } else { COPY_BLOCKS_MAX };
+        blocks + next_blocks > blocks_max || self.records.len() >= BATCH_RECORDS_MAX
     }
 
     /// Reads the blocks of a log record and, if they match their checksums, adds the record to this garbage collection
@@ -139,8 +148,7 @@ impl<T> Engine<T> {
             self.gc.is_pressed = is_pressed || (self.gc.is_pressed && victim.is_none());
             self.gc.begin(victim);
         }
-        let (pace, segment) =
-            (PACE_PERCENT + PACE_PER_SHORTFALL * shortfall.unwrap_or(0), self.segment_blocks());
+        let (pace, segment) = (pace_percent(shortfall.unwrap_or(0)), self.segment_blocks());
         let should_scan = written as u64 * pace * segment / (100 * self.gc.gain.max(1));
         let should_scan = usize::try_from(should_scan).expect("a batch is small") + SCAN_BLOCKS_MIN;
         match self.try_collect(should_scan) {
@@ -287,7 +295,8 @@ impl<T> Engine<T> {
         window: &mut Window,
         copies: &mut RelocationBatch,
     ) -> Result<(), LogError> {
-        if copies.is_full(record.kind.checksums().len()) {
+        let room = self.log.blocks_left().saturating_sub(COPY_HEADER_BLOCKS) as usize;
+        if copies.is_full(record.kind.checksums().len(), room) {
             self.write_copies(std::mem::take(copies))?;
         }
         let read = |out: &mut [u8]| window.read(self.reader.disk(), u64::from(data.offset), out);

@@ -160,7 +160,12 @@ fn a_restart_after_a_burst_collects_its_garbage_in_bounded_work() {
 #[test]
 fn an_idle_store_gives_up_its_garbage_when_other_files_need_the_space() {
     // In smaller segments, each victim's checkpoint would take the space that it frees.
-    let mut store = Store::on(RamDisk::with_segments(1024));
+    let disk = || RamDisk::with_segments(1024);
+    gives_up_segments(Store::at_level_6(disk()), 3);
+    gives_up_segments(Store::on(disk()), 2);
+}
+
+fn gives_up_segments(mut store: Store, count: usize) {
     (0..3000).for_each(|index| store.write(VolumeId(1), 16 * index, 20, Some(1)));
     store.settle();
     let before = store.segments();
@@ -173,7 +178,11 @@ fn an_idle_store_gives_up_its_garbage_when_other_files_need_the_space() {
         steps.next().expect("the store becomes idle");
         store.engine.commit(&mut |(), _| {}).unwrap();
     }
-    assert!(store.segments() + 3 <= before && !store.engine.is_full(), "{} of {before}", store.segments());
+    assert!(
+        store.segments() + count <= before && !store.engine.is_full(),
+        "{} of {before}",
+        store.segments()
+    );
 }
 
 proptest! {

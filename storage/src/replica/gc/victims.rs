@@ -25,6 +25,10 @@ const VICTIM_PERCENT_MAX: u64 = 95;
 /// A log with at most this many segments in use is not collected unless the disk is short of space.
 const SEGMENTS_MIN: u64 = 6;
 
+/// Under space pressure, age counts only within the newest part in this many of the log. Its map pages are about to be
+/// replaced, so relocating them would be wasted.
+const YOUNG_SHARE_DIVISOR: usize = 16;
+
 /// A ranking yields one victim for this many segments, and visits this many each time it takes the catalog lock.
 const SEGMENTS_PER_VICTIM: usize = 256;
 
@@ -98,12 +102,17 @@ impl<T> Engine<T> {
     /// Returns the best victims, best last.
     fn rank(&self, search: Search) -> Vec<SegmentId> {
         let (mut segments, mut scores) = (self.segments.iter().copied(), Vec::new());
+        let age_max = if search.is_pressed {
+            self.segments.len().div_ceil(YOUNG_SHARE_DIVISOR) as u64
+        } else {
+            u64::MAX
+        };
         while segments.len() > 0 {
             self.reader.change_after_yield(|catalog| {
                 scores.extend(segments.by_ref().take(SEGMENTS_PER_VICTIM).filter_map(|segment| {
                     let gain = self.gain(catalog, segment, search)?;
                     // Benefit over cost: (blocks freed × age) / (blocks read + blocks rewritten).
-                    let age = if search.is_pressed { 1 } else { search.current.0.saturating_sub(segment.0) };
+                    let age = search.current.0.saturating_sub(segment.0).min(age_max);
                     Some((Reverse(gain * age * 1_000 / (2 * self.segment_blocks() - gain)), segment))
                 }));
             });
