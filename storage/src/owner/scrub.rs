@@ -46,7 +46,7 @@ pub struct ScrubCursor {
 pub struct ScrubOptions {
     /// Restricts the scrub to this store's replica; `None` scrubs all in-sync replicas.
     pub store: Option<StoreId>,
-    /// Pause after every 256 scrubbed blocks of a replica, which limits the scrub's rate.
+    /// Minimum time for every 256 scrubbed blocks of a replica, which limits the scrub's rate.
     pub pace: Duration,
     /// The progress under an earlier owner. These replicas must be read to the end, even if they are not in sync now.
     pub resume: Vec<ScrubCursor>,
@@ -101,8 +101,11 @@ impl VolumeHandle {
             }
         }
         let step = |index: usize, mut scrub: ReplicaScrub| async move {
+            let due = Instant::now() + options.pace;
             let result = self.scrub_patiently(&mut scrub).await;
-            tokio::time::sleep(options.pace).await;
+            if Instant::now() < due {
+                tokio::time::sleep_until(due).await;
+            }
             (index, scrub, result)
         };
         let (mut steps, mut parts, mut outcome) = (FuturesUnordered::new(), Vec::new(), Ok(()));

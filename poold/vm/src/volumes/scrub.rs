@@ -99,7 +99,7 @@ pub fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// Returns how long a scrub pauses after each `PART_BYTES` to stay within `bytes_per_s_max`. A limit of 0 means no
+/// Returns how long a scrub must take for each `PART_BYTES` to stay within `bytes_per_s_max`. A limit of 0 means no
 /// pause.
 fn pace(bytes_per_s_max: u64) -> Duration {
     if bytes_per_s_max == 0 {
