@@ -165,8 +165,10 @@ impl LocalFacts {
     /// Prepares a directory on this host for a block store.
     ///
     /// # Errors
-    /// The directory is unsuitable for a block store.
+    /// The directory is unsuitable for a block store, or the host can't read the pool's current state.
     pub async fn prepare_disk(&self, request: AgentDiskRequest) -> Result<(), Status> {
+        // A host that has just joined has an empty state, and would label the disk without the pool's ID.
+        self.context.consensus.read_linearizable().await?;
         let (context, stores) = (self.context.clone(), self.stores.clone());
         let (path, store) = (PathBuf::from(request.path), request.store_id);
         let object = format!("disk {}", path.display());

@@ -2,16 +2,22 @@
 
 use anyhow::Result;
 use std::fs;
+use std::path::PathBuf;
 use tests::disks::SpareDisk;
 use tests::nbd::qemu_io;
-use tests::pool_disks::{add, replicas};
+use tests::pool_disks::{add, replicas, wait_up};
 use tests::wait::{PATIENCE, wait_for};
 use tests::{Pool, in_turn, pool::Timing};
 
-fn add_disk(pool: &Pool, name: &str) -> Result<(SpareDisk, String)> {
+fn mount_disk(pool: &Pool, name: &str) -> Result<(SpareDisk, PathBuf)> {
     let (disk, point) = (SpareDisk::new(pool.dir(), name, 1 << 30)?, pool.dir().join("mnt").join(name));
     fs::create_dir_all(&point)?;
     disk.mount_at(&point)?;
+    Ok((disk, point))
+}
+
+fn add_disk(pool: &Pool, name: &str) -> Result<(SpareDisk, String)> {
+    let (disk, point) = mount_disk(pool, name)?;
     Ok((disk, add(pool, "h1", &point)?))
 }
 
@@ -55,4 +61,16 @@ fn a_new_disk_takes_a_share_of_the_replicas() -> Result<()> {
     })?;
     assert_eq!(pool.json(&["pool", "set", "disk-balance=off"])?["disk_balance"], false);
     uris.iter().try_for_each(|uri| qemu_io(uri, &["read -P 0x11 0 80M"]).map(drop))
+}
+
+#[test]
+fn a_disk_can_be_added_as_soon_as_a_new_host_answers() -> Result<()> {
+    let _turn = in_turn();
+    let mut pool = Pool::builder().hosts(1).start()?;
+    let (_disk, point) = mount_disk(&pool, "new")?;
+    pool.add_host()?;
+    wait_for(PATIENCE, "the pool has the disk", || {
+        Ok(add(&pool, "h2", &point).is_ok() || pool.items(&["disk", "list"])?.len() == 3)
+    })?;
+    wait_up(&pool, &format!("h2:{}", point.display()))
 }
