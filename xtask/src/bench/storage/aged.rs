@@ -1,4 +1,4 @@
-//! Random writes on well-filled disks, or over a large volume.
+//! Random writes on well-filled disks.
 
 use super::Options;
 use super::ceph::Ceph;
@@ -17,10 +17,10 @@ use std::time::{Duration, Instant};
 
 /// The client's figures, and the daemon's cost.
 #[derive(Debug, Clone, Copy)]
-struct Cost {
-    job: JobMetrics,
-    amplification: f64,
-    cpu_us: f64,
+pub(super) struct Cost {
+    pub job: JobMetrics,
+    pub amplification: f64,
+    pub cpu_us: f64,
 }
 
 pub(super) fn start(
@@ -42,7 +42,7 @@ pub(super) fn export(pool: &Pool, mib: u64) -> Result<Target> {
     Target::of_uri(&pool.serve_nbd("bench", "h1")?)
 }
 
-fn overwrite(pool: &Pool, target: &Target, span: u64, bytes: u64) -> Result<Cost> {
+pub(super) fn overwrite(pool: &Pool, target: &Target, span: u64, bytes: u64) -> Result<Cost> {
     let daemon = pool.host(0).daemon().context("the daemon has ended")?.pid;
     let (cpu, written) = (cpu_of(daemon)?, written_by(daemon)?);
     let job = fio::overwrite(target, span, bytes)?;
@@ -201,40 +201,4 @@ pub(super) fn wedged(environment: &Environment, options: &Options, released: &Pa
     overwrite(&pool, &target, bytes, bytes / 8)?;
     println!("  {}", pool.json(&["volume", "scrub", "bench"])?["last_scrub"]);
     Ok(row)
-}
-
-pub(super) fn wide(environment: &Environment, options: &Options) -> Result<Vec<Row>> {
-    let measure = |gib: u64, released: Option<&Path>| {
-        println!("random writes over {gib} GiB{}", released.map_or("", |_| " with the release"));
-        let pool = start(environment, options, 1, released)?;
-        // More than this would start garbage collection over the smallest span.
-        let mib = options.mib.min(gib * 1200);
-        let cost = overwrite(&pool, &export(&pool, gib << 10)?, gib << 30, mib << 20)?;
-        println!(
-            "  at most {} MiB of memory",
-            pool.host(0).daemon().context("the daemon has ended")?.peak_rss_bytes()? >> 20
-        );
-        anyhow::Ok(cost)
-    };
-    let (mut rows, mut narrow) = (Vec::new(), None);
-    for (gib, name) in [
-        (1, "random writes over 1 GiB"),
-        (100, "random writes over 100 GiB"),
-        (1024, "random writes over 1 TiB"),
-    ] {
-        let ours = measure(gib, None)?;
-        rows.push(Row::new(name, "× bytes", "the client's").at_most(ours.amplification, 1.0, 1.3));
-        rows.extend(
-            narrow.map(|cpu_us| Row::new(name, "µs CPU", "over 1 GiB").at_most(ours.cpu_us, cpu_us, 1.5)),
-        );
-        narrow.get_or_insert(ours.cpu_us);
-        if let Some(dir) = &options.released {
-            rows.push(Row::new(name, "IOPS", "release").at_least(
-                ours.job.iops,
-                measure(gib, Some(dir))?.job.iops,
-                1.0,
-            ));
-        }
-    }
-    Ok(rows)
 }

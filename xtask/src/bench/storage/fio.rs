@@ -158,6 +158,13 @@ pub fn write_once(target: &Target, bytes: u64, written: u64) -> Result<JobMetric
     report(&mut fio, Pattern::RandomWrite)
 }
 
+/// Writes one 4 KiB block at every multiple of `stride` bytes.
+pub fn write_every(target: &Target, bytes: u64, stride: u64) -> Result<JobMetrics> {
+    let mut fio = command(target, Pattern::RandomWrite, bytes);
+    fio.args([format!("--rw=write:{}", stride - 4096), format!("--io_size={}", bytes / stride * 4096)]);
+    report(&mut fio, Pattern::RandomWrite)
+}
+
 /// Writes `written` bytes as 4 KiB blocks at independent random offsets.
 pub fn overwrite(target: &Target, bytes: u64, written: u64) -> Result<JobMetrics> {
     let mut fio = command(target, Pattern::RandomWrite, bytes);

@@ -8,7 +8,8 @@
 //! - [`servers`]: the standalone block store, for internals that a pool does not expose, and nbdkit.
 //! - [`engine`]: the store without a network.    - [`report`]: the results table.    - [`disk_idle`]: the wait between
 //!   runs.
-//! - [`aged`]: well-filled disks and large volumes.    - [`scenarios`]: rebuilds, placement, stalls and [`cold`] data.
+//! - [`aged`]: well-filled disks.    - [`wide`]: large volumes.
+//! - [`scenarios`]: rebuilds, placement, stalls and [`cold`] data.
 
 mod aged;
 mod ceph;
@@ -20,6 +21,7 @@ mod product;
 mod report;
 mod scenarios;
 pub(super) mod servers;
+mod wide;
 
 use super::memory::FreeMemory;
 use super::report::quantile;
@@ -82,6 +84,9 @@ pub struct Options {
     /// Number of times that the job `aged` overwrites the data
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..))]
     passes: u8,
+    /// Gives the volumes of the job `wide` the block map of a full volume first; needs 20 GiB more
+    #[arg(long)]
+    full_map: bool,
     /// Directory with the programs of a release, as a reference for the jobs that use a pool
     #[arg(long)]
     released: Option<PathBuf>,
@@ -212,7 +217,7 @@ pub fn run(options: &Options, environment: &Environment) -> Result<()> {
         rows.extend(engine::crowded(&build::example(profile, "crowded_store")?, &dir)?);
     }
     if wants(&Job::Wide) {
-        rows.extend(aged::wide(environment, options)?);
+        rows.extend(wide::run(environment, options)?);
     }
     if Job::ON_A_VOLUME.iter().any(wants) || wants(&Job::Rebuild) {
         let start = |mib| Product::start(environment, &options.dir, mib);
