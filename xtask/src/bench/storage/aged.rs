@@ -1,7 +1,7 @@
 //! Random writes on well-filled disks.
 
 use super::Options;
-use super::ceph::Ceph;
+use super::ceph::{Ceph, OSD_SPARE_MIB};
 use super::disk_idle;
 use super::fio::{self, JobMetrics, Pattern, Target};
 use super::report::{Goal, Pair, Row};
@@ -105,13 +105,14 @@ fn idle_growth(pool: &Pool) -> Result<f64> {
     Ok(before - free()?)
 }
 
-/// Compares three replicas with Ceph, whose disks have the same size, data and history.
+/// Compares three replicas with Ceph, whose disks have the same data and history. They have extra space for its database,
+/// which would otherwise fill a small disk and block all writes.
 pub(super) fn beside_ceph(environment: &Environment, options: &Options, folder: &Path) -> Result<Vec<Row>> {
     println!("overwriting {} % of three disks of {} MiB", options.fill, options.mib);
     let pool = start(environment, options, 3, None)?;
     let (Cost { cpu_us, .. }, volume, bytes) = age(&pool, options)?;
     println!("the same with Ceph");
-    let ceph = Ceph::start(&pool, &folder.join("aged-ceph"), bytes >> 20, options.mib)?;
+    let ceph = Ceph::start(&pool, &folder.join("aged-ceph"), bytes >> 20, options.mib + OSD_SPARE_MIB)?;
     fio::fill(&ceph.target(), bytes)?;
     for _ in 0..options.passes {
         println!("  {:.0}/s", fio::overwrite(&ceph.target(), bytes, bytes)?.iops);
