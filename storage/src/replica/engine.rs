@@ -486,12 +486,7 @@ impl<T> Engine<T> {
 
     pub(super) fn sync(&mut self) -> Result<(), LogError> {
         self.log.sync()?;
-        self.reader.change(|catalog| {
-            catalog
-                .volumes
-                .values_mut()
-                .for_each(|volume| volume.durable = volume.replica.last_write().sequence);
-        });
+        self.reader.change(Catalog::mark_durable);
         Ok(())
     }
 
