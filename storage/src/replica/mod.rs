@@ -21,7 +21,6 @@
 //! full disks; [`usage`] accounts for each volume. [`inventory`] describes a replica to an operator.
 
 mod admission;
-mod burst;
 mod catalog;
 mod checkpoint;
 mod clone;

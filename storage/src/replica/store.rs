@@ -4,10 +4,10 @@
 //! for all requests. A watermark is the only form of acknowledgement, and background work runs after it is sent. A
 //! small write to an idle store is done by the submitting thread (see `worker`).
 
-use super::burst::{BURST_WINDOW, BurstDetector};
 use super::checkpoint::Checkpoints;
 use super::engine::Engine;
 use super::files::Folder;
+use super::gc::burst::{BURST_WINDOW, BurstDetector};
 use super::op::{Attached, Op, OpError, OpKind};
 use super::promise::Promises;
 use super::read::reader::Reader;

@@ -33,6 +33,7 @@ use types::BlockIndex;
 use types::limits::BLOCK_BYTES;
 use victims::Victim;
 
+pub(super) mod burst;
 mod segments;
 #[cfg(test)]
 mod tests;

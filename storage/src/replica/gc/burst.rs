@@ -3,25 +3,25 @@
 use std::time::{Duration, Instant};
 
 /// Period over which the write rate is measured. Shorter gaps occur while an owner waits for its other replicas.
-pub(super) const BURST_WINDOW: Duration = Duration::from_millis(250);
+pub const BURST_WINDOW: Duration = Duration::from_millis(250);
 
 /// Number of blocks within one window that make a burst: 8 MiB/s. Below that rate, a disk has time for collection.
 const BURST_BLOCKS: usize = 512;
 
 /// Measures the store's write rate.
-pub(super) struct BurstDetector {
+pub struct BurstDetector {
     window_start: Instant,
     blocks: usize,
     is_burst: bool,
 }
 
 impl BurstDetector {
-    pub(super) fn new(now: Instant) -> Self {
+    pub fn new(now: Instant) -> Self {
         Self { window_start: now, blocks: 0, is_burst: false }
     }
 
     /// Counts the blocks written since the last call, and returns whether a burst is in progress.
-    pub(super) fn observe(&mut self, now: Instant, blocks: usize) -> bool {
+    pub fn observe(&mut self, now: Instant, blocks: usize) -> bool {
         if now >= self.window_start + BURST_WINDOW {
             *self = Self::new(now);
         }
