@@ -8,7 +8,7 @@ use crate::{
     features::Feature,
     state::{PoolState, Store, StoreSpace, Task, TaskKind, TaskState, Volume},
 };
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use types::{ByteCount, HostId, StoreId, VolumeId};
 
 /// Difference in usage between two disks above which replicas are moved.
@@ -142,7 +142,7 @@ fn families_in(state: &PoolState, store: StoreId) -> BTreeSet<VolumeId> {
     here.flat_map(|volume| ancestors_of(state, volume).chain([volume.id])).collect()
 }
 
-/// A replica, with its own bytes and an upper bound on those that it shares with its ancestors.
+/// A replica, with its own bytes and an estimate of those that it shares with its ancestors.
 struct Replica<'a> {
     volume: &'a Volume,
     own: u64,
@@ -158,19 +158,30 @@ fn movable(
 ) -> Vec<Replica<'_>> {
     let here: Vec<&Volume> =
         state.volumes.values().filter(|volume| volume.replicas.contains(&store)).collect();
-    let origins: BTreeSet<VolumeId> = here.iter().flat_map(|volume| ancestors_of(state, volume)).collect();
+    // The bytes of each ancestor's largest descendant on this disk.
+    let mut origins: BTreeMap<VolumeId, u64> = BTreeMap::new();
+    for volume in &here {
+        let bytes = used(volume.id).unwrap_or(0);
+        for id in ancestors_of(state, volume) {
+            origins.entry(id).and_modify(|most| *most = bytes.max(*most)).or_insert(bytes);
+        }
+    }
+    let is_here = |id: &VolumeId| state.volumes.get(id).is_some_and(|it| it.replicas.contains(&store));
     let free = here.iter().filter(|volume| {
-        !origins.contains(&volume.id)
+        !origins.contains_key(&volume.id)
             && volume.scrub.is_none()
             && state.move_obstacle(volume, now_ms).is_none()
     });
     free.filter_map(|volume| {
         let own = used(volume.id).filter(|own| *own > 0)?;
-        let ancestors: Option<u64> =
-            volume.ancestors.iter().map(|id| used(*id).filter(|bytes| *bytes > 0)).sum();
-        let shared = ancestors
-            .filter(|bytes| *bytes > 0 || volume.origin.is_none())
-            .unwrap_or(volume.size.0.saturating_sub(own));
+        let kept: u64 = volume.ancestors.iter().copied().filter(is_here).filter_map(&used).sum();
+        let shared = match volume.ancestors.first() {
+            Some(origin) if is_here(origin) => kept,
+            // The blocks of an absent origin count toward one of its clones, probably the largest.
+            Some(origin) => kept + origins.get(origin).filter(|most| **most > own).unwrap_or(&0),
+            None if volume.origin.is_some() => volume.size.0.saturating_sub(own),
+            None => 0,
+        };
         Some(Replica { volume, own, shared })
     })
     .collect()

@@ -98,6 +98,27 @@ fn a_full_disk_sheds_replicas_until_the_disks_are_even_unless_that_is_off() {
 }
 
 #[test]
+fn a_thin_clone_moves_unless_its_ancestors_data_would_fill_the_target() {
+    let moves = |root_gib: u64, deleted: usize| {
+        let mut pool = Pool::new(1);
+        let host = pool.hosts()[0];
+        let [root, template, clones @ ..] = [90; 5].map(|gib| create(&mut pool, gib, 1));
+        let new = disk(&mut pool, host, "/b");
+        fill_first(&mut pool, host, root_gib + 30);
+        fill(&mut pool, new, 25 * u64::from(root_gib > 1));
+        for id in clones {
+            pool.state.volumes.get_mut(&id).unwrap().ancestors = vec![template, root];
+        }
+        [root, template].iter().take(deleted).for_each(|id| _ = pool.state.volumes.remove(id));
+        // The shared blocks count toward the oldest volume that needs them.
+        let oldest = [root, template, clones[0]][deleted];
+        let gib = |id| 10 * u64::from(clones.contains(&id)) + root_gib * u64::from(id == oldest);
+        disks::moves(&pool.state, pool.now_ms, |_, id| Some(gib(id) * GIB)).len()
+    };
+    assert_eq!([0, 1, 2].map(|deleted| (moves(1, deleted), moves(40, deleted))), [(1, 0); 3]);
+}
+
+#[test]
 fn the_clones_of_a_template_spread_over_the_disks_from_level_7() {
     for (level, most) in [(6, 13), (7, 4)] {
         let mut pool = Pool::at_level(1, level);
