@@ -47,12 +47,15 @@ use crate::workloads::replica_socket;
 use authority::PoolAuthority;
 use disk::Disks;
 use folder::{DiskFolder, FolderError};
+use futures::future::{BoxFuture, FutureExt as _, Shared};
+use handover::Handovers;
 use housekeeping::Housekeeper;
 use poold_core::context::NodeContext;
 use proto::{Incarnation, StoreId};
 use std::{
     path::{Path, PathBuf},
     sync::Arc,
+    time::Duration,
 };
 use storage::{ReplicaOptions, ReplicaPort, ReplicaServer, StoreError};
 
@@ -74,45 +77,58 @@ pub enum ReplicaError {
         /// The underlying I/O error.
         source: std::io::Error,
     },
-    /// Opening the store was cancelled because the daemon is shutting down.
-    #[error("opening the block store was cancelled: {0}")]
-    Join(#[from] tokio::task::JoinError),
 }
 
-/// The running replica servers of this host.
+/// Time after which a restarted daemon goes on without its first store. Opening a large one can outlast the lease.
+const OPEN_WAIT_MAX: Duration = Duration::from_secs(3);
+
+/// The first store's server, and the port that all stores share.
+type Opened = Result<(ReplicaServer, ReplicaPort), StoreError>;
+
+/// The replica servers of this host. Their tasks begin once the first store is open.
+#[derive(Clone)]
 pub struct Replica {
-    server: ReplicaServer,
-    dir: PathBuf,
-    disks: Disks,
+    context: NodeContext,
+    boot_id: String,
+    stores: Stores,
+    handovers: Handovers,
+    opening: Shared<BoxFuture<'static, Opened>>,
+    incarnation: Incarnation,
 }
 
 impl Replica {
-    /// Returns the incarnation of this host's first block store.
+    /// Returns the incarnation of this host's first block store, or its last announced one if it was slow to open.
     pub fn incarnation(&self) -> Incarnation {
-        self.server.incarnation()
+        self.incarnation.clone()
     }
 
     /// Returns the registry of all stores that this host serves.
     pub fn stores(&self) -> Stores {
-        self.disks.stores.clone()
+        self.stores.clone()
     }
 
-    /// Resolves when the host's first block store has failed.
+    /// Resolves when the host's first block store can't be opened, or has failed.
     pub async fn failed(&self) -> ReplicaError {
-        ReplicaError::Store { dir: self.dir.clone(), source: self.server.failed().await }
+        let source = match self.opening.clone().await {
+            Ok((server, _)) => server.failed().await,
+            Err(error) => error,
+        };
+        ReplicaError::Store { dir: store_dir(&self.context.data_dir), source }
     }
 
     /// Shuts down the first store's server. The others stop when the [`disks`](Self::disks) task ends.
     pub async fn stop(self) {
-        self.server.shutdown().await;
+        if let Ok((server, _)) = self.opening.await {
+            server.shutdown().await;
+        }
     }
 
     /// Runs housekeeping for the host's first block store until the daemon stops: reports the store's status and frees
     /// deleted volumes.
     pub fn housekeeping(&self) -> impl Future<Output = ()> + Send + use<> {
-        let Disks { context, boot_id, .. } = self.disks.clone();
-        let server = self.server.clone();
+        let Self { context, boot_id, opening, .. } = self.clone();
         async move {
+            let Ok((server, _)) = opening.await else { return };
             if !context.caught_up().await {
                 return;
             }
@@ -128,16 +144,23 @@ impl Replica {
 
     /// Returns VMs from migration targets that don't take over, until the node stops.
     pub fn handovers(&self) -> impl Future<Output = ()> + Send + use<> {
-        let Disks { context, stores, handovers, .. } = self.disks.clone();
+        let Self { context, stores, handovers, opening, .. } = self.clone();
         async move {
-            let promised = |store, volume| Some(stores.server(store)?.reach(volume)?.promised);
-            context.shutdown.run_until_cancelled(handovers.watch(&context, promised)).await;
+            if opening.await.is_ok() {
+                let promised = |store, volume| Some(stores.server(store)?.reach(volume)?.promised);
+                context.shutdown.run_until_cancelled(handovers.watch(&context, promised)).await;
+            }
         }
     }
 
     /// Serves the host's additional disks until the node stops.
     pub fn disks(&self) -> impl Future<Output = ()> + Send + use<> {
-        disk::run(self.disks.clone())
+        let Self { context, boot_id, stores, handovers, opening, .. } = self.clone();
+        async move {
+            if let Ok((_, port)) = opening.await {
+                disk::run(Disks { context, boot_id, port, stores, handovers }).await;
+            }
+        }
     }
 }
 
@@ -152,43 +175,59 @@ fn store_dir(data_dir: &Path) -> PathBuf {
 /// Opens the host's first block store and serves it on the replica Unix socket and over UDP at the host's address.
 ///
 /// # Errors
-/// Fails if the store can't be opened or an address is in use.
+/// Fails if the store can't be opened or an address is in use. After a few seconds, [`Replica::failed`] may report
+/// that instead.
 pub async fn start(context: &NodeContext, boot_id: &str) -> Result<Replica, ReplicaError> {
-    let dir = store_dir(&context.data_dir);
     let socket = replica_socket(&context.data_dir);
     if let Some(parent) = socket.parent() {
         std::fs::create_dir_all(parent)
             .map_err(|source| ReplicaError::Socket { path: parent.to_owned(), source })?;
     }
-    let id = StoreId::from(context.host);
+    let (context, boot_id) = (context.clone(), boot_id.to_owned());
+    let (stores, handovers) = (Stores::new(context.host.into()), Handovers::default());
+    let opening = open(context.clone(), boot_id.clone(), stores.clone(), handovers.clone()).boxed().shared();
+    let is_slow = tokio::time::timeout(OPEN_WAIT_MAX, opening.clone()).await.is_err();
+    // After a reboot no guest needs the lease, and renewing it would delay their restart elsewhere.
+    let state = context.consensus.local();
+    let restarted = state.hosts.get(&context.host).filter(|host| is_slow && host.boot_id == boot_id);
+    let incarnation = if let Some(announced) = restarted.and_then(|host| host.incarnation.clone()) {
+        tracing::info!("the block store is still opening; the daemon starts without it");
+        announced
+    } else {
+        let failed = |source| ReplicaError::Store { dir: store_dir(&context.data_dir), source };
+        opening.clone().await.map_err(failed)?.0.incarnation()
+    };
+    Ok(Replica { context, boot_id, stores, handovers, opening, incarnation })
+}
+
+async fn open(context: NodeContext, boot_id: String, stores: Stores, handovers: Handovers) -> Opened {
+    let (id, dir) = (StoreId::from(context.host), store_dir(&context.data_dir));
     let options = ReplicaOptions {
         dir: dir.clone(),
         store: id,
-        boot_id: boot_id.to_owned(),
+        boot_id,
         capacity: None,
         faults: poold_core::faults::present().map(|faults| faults.disk.clone()),
     };
-    let handovers = handover::Handovers::default();
-    let authority = Arc::new(PoolAuthority::new(context.clone(), id, handovers.clone()));
-    let at = |source| ReplicaError::Store { dir: dir.clone(), source };
+    let authority = Arc::new(PoolAuthority::new(context.clone(), id, handovers));
     let (data_dir, store) = (context.data_dir.clone(), dir.clone());
     let opened = tokio::task::spawn_blocking(move || {
         open_count::count(&data_dir, &store)
             .map_err(|error| StoreError::Open { dir: store, cause: error.to_string() })?;
         ReplicaServer::open(options, authority)
     })
-    .await?;
-    let server = opened.map_err(at)?;
-    let port: ReplicaPort = server.serve(&socket, context.address).await.map_err(at)?;
+    .await;
+    let server =
+        opened.map_err(|error| StoreError::Open { dir: dir.clone(), cause: error.to_string() })??;
+    let port = server.serve(&replica_socket(&context.data_dir), context.address).await?;
     if let Some(storage) = context.storage_address {
         // Also listen on the host's dedicated storage address. The main address stays open, because older releases know
         // no other.
-        server.serve_also_at(&port, storage).map_err(at)?;
+        server.serve_also_at(&port, storage)?;
     }
-    let stores = Stores::new(id, server.clone());
+    stores.set_first(server.clone());
     stores.note_medium(id, &dir);
-    let disks = Disks { context: context.clone(), boot_id: boot_id.to_owned(), port, stores, handovers };
-    Ok(Replica { server, dir, disks })
+    Ok((server, port))
 }
 
 /// The storage media that an operator accepts for a disk.

@@ -4,13 +4,13 @@ use crate::medium::memory_behind;
 use proto::{StoreId, VolumeId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use storage::{RepairCounts, ReplicaServer, Usage};
 
 /// The block stores that this host serves. Clones of this handle share their state.
 #[derive(Clone)]
 pub struct Stores {
-    first: (StoreId, ReplicaServer),
+    first: (StoreId, Arc<OnceLock<ReplicaServer>>),
     /// The stores on additional disks, each with its cached statistics. They are cached because querying a hung disk
     /// would block the caller.
     further: Arc<Mutex<BTreeMap<StoreId, (ReplicaServer, StoreFacts)>>>,
@@ -44,15 +44,15 @@ impl StoreFacts {
 }
 
 impl Stores {
-    pub(super) fn new(id: StoreId, first: ReplicaServer) -> Self {
-        Self { first: (id, first), further: Arc::default(), volatile: Arc::default() }
+    pub(super) fn new(id: StoreId) -> Self {
+        Self { first: (id, Arc::default()), further: Arc::default(), volatile: Arc::default() }
     }
 
     /// Returns the statistics of all served stores, starting with the first store.
     pub fn facts(&self) -> Vec<(StoreId, StoreFacts)> {
         let (id, server) = &self.first;
         let further: Vec<_> = self.lock().iter().map(|(id, (_, facts))| (*id, facts.clone())).collect();
-        std::iter::once((*id, StoreFacts::of(server))).chain(further).collect()
+        server.get().map(|server| (*id, StoreFacts::of(server))).into_iter().chain(further).collect()
     }
 
     /// Returns whether a store is currently served.
@@ -63,7 +63,7 @@ impl Stores {
     /// Returns the server of a store that is currently served.
     pub fn server(&self, id: StoreId) -> Option<ReplicaServer> {
         if self.first.0 == id {
-            return Some(self.first.1.clone());
+            return self.first.1.get().cloned();
         }
         self.lock().get(&id).map(|(server, _)| server.clone())
     }
@@ -83,6 +83,10 @@ impl Stores {
         } else {
             volatile.remove(&id);
         }
+    }
+
+    pub(super) fn set_first(&self, server: ReplicaServer) {
+        self.first.1.get_or_init(|| server);
     }
 
     pub(super) fn set(&self, id: StoreId, server: ReplicaServer, facts: StoreFacts) {

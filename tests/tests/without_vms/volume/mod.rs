@@ -9,6 +9,7 @@ mod resync_order;
 mod resyncs;
 mod scrub;
 mod segments;
+mod slow_open;
 mod snapshots;
 mod thin;
 mod transfers;
