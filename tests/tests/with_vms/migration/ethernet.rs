@@ -7,10 +7,11 @@ use tests::fabric::in_namespace;
 use tests::wait::{PATIENCE, wait_until};
 use tests::{Ethernet, Pool, in_turn, output};
 
-/// Returns the receive buffer size of each bound UDP socket of a host, by local address.
+/// Returns the receive buffer size of each unconnected UDP socket of a host, by local address. The connected ones are
+/// short-lived probes, such as those of the storage link.
 fn receive_buffers(pool: &Pool, host: usize) -> Result<BTreeMap<String, u32>> {
     let mut list = in_namespace(&pool.namespaces(host)?.0, Path::new("ss"));
-    let text = output::run(list.args(["-uanmHO"]), PATIENCE)?.ok()?.stdout;
+    let text = output::run(list.args(["-ulnmHO"]), PATIENCE)?.ok()?.stdout;
     let socket = |line: &str| {
         let bytes = line.split_once(",rb")?.1.split(',').next()?.parse().ok()?;
         Some((line.split_whitespace().nth(3)?.to_owned(), bytes))
