@@ -33,13 +33,13 @@ struct Progress {
 }
 
 impl Daemon {
-    pub fn new(socket: Arc<UnixStream>) -> Self {
+    pub fn new(socket: Arc<UnixStream>, bytes_per_s_max: u64) -> Self {
         let now = Instant::now();
         Self {
             socket,
             sending: Mutex::default(),
             progress: Mutex::new(Progress { done_bytes: 0, total_bytes: 0, due: now + PROGRESS_INTERVAL }),
-            bytes_per_s_max: AtomicU64::new(0),
+            bytes_per_s_max: AtomicU64::new(bytes_per_s_max),
             uploads_due: Mutex::new(now),
             permit_end: Mutex::default(),
         }
@@ -85,7 +85,7 @@ impl Daemon {
         }
     }
 
-    /// Waits until the rate limit allows this many more bytes to be uploaded.
+    /// Waits until the rate limit allows this many more bytes to be transferred.
     pub fn throttle(&self, bytes: usize) -> Result<()> {
         let Some(micros) = (bytes as u64 * 1_000_000).checked_div(self.bytes_per_s_max.load(Relaxed)) else {
             return Ok(());

@@ -30,6 +30,8 @@ pub enum Error {
     ExpectedBackup(BackupId),
     #[error("backup {0} can't be read, so nothing was pruned")]
     UnreadableBackup(BackupId),
+    #[error("{source}")]
+    UnreadablePacks { packs: Vec<crate::format::Id>, source: io::Error },
     #[error("{object} is missing or corrupt")]
     Damaged { object: String },
     #[error("the key file or the configuration of repository {repository} is missing or corrupt")]
@@ -79,6 +81,9 @@ impl From<Error> for Failure {
             Error::Daemon(_) | Error::NoPermit | Error::BackupsChanged => (Unavailable, "try again"),
             Error::NotStored { .. } | Error::WrongListing { .. } | Error::Incomplete(_) => {
                 (Unavailable, "check the target's disks and logs, then try again")
+            }
+            Error::UnreadablePacks { .. } => {
+                (Unavailable, "if the server has lost the file for good, remove it there and verify again")
             }
             Error::ExpectedBackup(_) => (Unavailable, "check that the target has all its files"),
             Error::UnreadableBackup(_) => (Damaged, "delete that backup"),

@@ -6,11 +6,11 @@
 //!    disk-0/00000/00000017  a piece, in chunks; each group of pieces has a folder
 //! ```
 
-use crate::error::{Error, Result};
+use crate::error::{Error, Result, unless_damaged};
 use crate::format::{BlobKind, Id, Node, SnapshotFile};
 use crate::parallel::{READERS, read_ahead};
 use crate::repository::{FileKind, Index, Repository};
-use backup_protocol::{BackupId, Description, Listed, Part};
+use backup_protocol::{BackupId, Description, Listed, Part, Pieces};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -88,6 +88,10 @@ impl From<Node> for Piece {
     }
 }
 
+pub fn contains(pieces: &Pieces, number: u32) -> bool {
+    pieces.get(pieces.partition_point(|range| range.end <= number)).is_some_and(|range| range.start <= number)
+}
+
 pub fn piece_bytes(part: &Part, number: u32) -> u64 {
     let range = part.piece(number);
     range.end - range.start
@@ -99,6 +103,8 @@ pub fn find_tree(repository: &Repository, backup: BackupId) -> Result<Id> {
     let snapshot = repository.read_document(FileKind::Snapshot, id.ok_or(Error::NoBackup(backup))?)?;
     match Summary::of(&snapshot) {
         Some(Summary { format: FORMAT, .. }) => Ok(snapshot.tree),
+        // `restic copy` and `restic tag` drop the summary.
+        None if snapshot.poold.is_null() => Ok(snapshot.tree),
         _ => Err(Error::UnknownFormat(backup)),
     }
 }
@@ -108,7 +114,8 @@ impl Root {
     pub fn open(repository: &Repository, backup: BackupId) -> Result<(Self, Index)> {
         let tree = find_tree(repository, backup)?;
         let index = Index::load(repository, &repository.inventory()?)?;
-        Ok((Self::read(repository, &index, tree)?, index))
+        let root = Self::read(repository, &index, tree)?;
+        if root.manifest.format == FORMAT { Ok((root, index)) } else { Err(Error::UnknownFormat(backup)) }
     }
 
     pub fn read(repository: &Repository, index: &Index, tree: Id) -> Result<Self> {
@@ -126,12 +133,28 @@ impl Root {
 
     /// Reads the list of a part's pieces, and checks their number and sizes against the manifest.
     pub fn pieces(&self, repository: &Repository, index: &Index, folder: &str) -> Result<PieceMap> {
+        let (pieces, lost) = self.remaining_pieces(repository, index, folder)?;
+        if lost.is_empty() { Ok(pieces) } else { Err(Error::damaged(format!("a piece of {folder}"))) }
+    }
+
+    /// Like [`Self::pieces`], but returns the groups whose list is damaged instead of failing.
+    pub fn remaining_pieces(
+        &self,
+        repository: &Repository,
+        index: &Index,
+        folder: &str,
+    ) -> Result<(PieceMap, Vec<u32>)> {
         let part = self.part(folder)?;
         let damaged = || Error::damaged(format!("a piece of {folder}"));
         let read = |node: &Node| index.read_tree(repository, node.subtree.ok_or_else(damaged)?);
         let groups = read(self.nodes.iter().find(|node| node.name == folder).ok_or_else(damaged)?)?;
-        let mut pieces = PieceMap::new();
-        read_ahead(READERS, &groups.nodes, read, |_, group| {
+        let (mut pieces, mut lost) = (PieceMap::new(), Vec::new());
+        let read = |node: &Node| unless_damaged(read(node));
+        read_ahead(READERS, &groups.nodes, read, |folder, group| {
+            let Some(group) = group else {
+                lost.push(folder.name.parse().map_err(|_| damaged())?);
+                return Ok(());
+            };
             for node in group.nodes {
                 let number = node.name.parse().map_err(|_| damaged())?;
                 let (piece, bytes) = (Piece::from(node), piece_bytes(part, number));
@@ -142,7 +165,8 @@ impl Root {
             }
             Ok(())
         })?;
-        if self.manifest.pieces.get(folder) == Some(&pieces.len()) { Ok(pieces) } else { Err(damaged()) }
+        let is_explained = !lost.is_empty() || self.manifest.pieces.get(folder) == Some(&pieces.len());
+        if is_explained { Ok((pieces, lost)) } else { Err(damaged()) }
     }
 
     /// Like [`Self::pieces`], but also checks that the index has every chunk.

@@ -34,7 +34,7 @@ pub fn serve(
     let target = store.map(|store| Arc::new(Target::new(store, settings)));
     let socket = Arc::new(socket);
     loop {
-        match serve_one(&socket, &target, &settings.key, lower_priority) {
+        match serve_one(&socket, &target, settings, lower_priority) {
             Err(error) if matches!(error.kind(), UnexpectedEof | BrokenPipe | ConnectionReset) => {
                 return Ok(());
             }
@@ -46,11 +46,11 @@ pub fn serve(
 fn serve_one(
     socket: &Arc<UnixStream>,
     target: &Result<Arc<Target>, Failure>,
-    password: &SecretText,
+    settings: &backup_protocol::Target,
     lower_priority: fn(),
 ) -> io::Result<()> {
     let (incoming, _) = frame::read(&**socket)?;
-    let daemon = &Arc::new(Daemon::new(socket.clone()));
+    let daemon = &Arc::new(Daemon::new(socket.clone(), settings.bytes_per_s_max));
     let result = match (incoming, target) {
         (Incoming::Late(_), _) => return Ok(()),
         (Incoming::Unknown(_), _) => Err(Error::invalid("this release does not know it")),
@@ -60,7 +60,7 @@ fn serve_one(
                 if matches!(request, Request::Save { .. } | Request::Verify { .. } | Request::Prune { .. }) {
                     lower_priority();
                 }
-                Session { target, password, daemon }.handle(request)
+                Session { target, password: &settings.key, daemon }.handle(request)
             });
             handler.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
         }),
@@ -93,8 +93,11 @@ impl Session<'_> {
             Request::Manifest { repository, backup } => {
                 self.read(repository, |it| restore::manifest(it, backup))
             }
-            Request::Restore { repository, backup, folder } => {
-                self.read(repository, |it| restore::restore(it, backup, &folder))
+            Request::Restore { repository, backup, folder, options } => {
+                self.read(repository, |it| restore::restore(it, backup, &folder, &options))
+            }
+            Request::Digests { repository, backup, folder } => {
+                self.read(repository, |it| restore::digests(it, backup, &folder))
             }
             Request::Files { repository, backup, query } => {
                 self.read(repository, |it| files::serve(it, backup, &query))

@@ -289,6 +289,7 @@ fn vm_and_console() {
         labels: [("env".into(), "prod".into())].into(),
         description: "Shop".into(),
         protected: true,
+        replaced: false,
     };
     assert_eq!(vm::state_and_host(&vm), "running on h2");
     let spec = json!({"vcpus": 2, "memory_bytes": null, "disks": [], "kernel": null, "initrd": null, "cmdline": null,

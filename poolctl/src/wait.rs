@@ -41,6 +41,10 @@ pub async fn task(client: &Client, id: TaskId, object: &str, what: &str) -> Resu
         never = print_obstacles(obstacles, id), if spinner.is_hidden() => match never {},
     };
     followed.map_err(|failure| name_task(failure, id, &last.obstacle))?;
+    drop(spinner);
+    last.notes
+        .iter()
+        .for_each(|note| crate::output::warning(&format!("{object}: {}", crate::cells::printable(note))));
     task_result(&last, id, object)
 }
 

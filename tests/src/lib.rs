@@ -59,7 +59,7 @@ pub use output::Output;
 pub use pool::{Injection, MemoryVerification, Pool, PoolBuilder, Timing};
 pub use process::{ProcessId, VmProcess};
 pub use running::Running;
-pub use servers::{oidc, proxy, registry, s3, web};
+pub use servers::{oidc, proxy, registry, s3, throttle, web};
 pub use skip;
 pub use turn::{alone, in_turn};
 pub use vms::VmSpec;

@@ -43,6 +43,28 @@ pub(crate) fn find(disks: &GuestDisks) -> Result<Namespace<'_>, FilesError> {
     }
 }
 
+/// Returns the tree that a container sees. Its volumes keep their files in `/_data`, unless they were formatted elsewhere.
+pub(crate) fn of_container<'a>(
+    disks: &'a GuestDisks,
+    mounts: &[(u8, String)],
+) -> Result<Namespace<'a>, FilesError> {
+    let mut root = named(disks, "vda")?;
+    for (disk, path) in mounts {
+        let mounted = match named(disks, &format!("vd{}", char::from(b'a'.saturating_add(*disk)))) {
+            Ok(volume) => {
+                or_problem(volume.find("/_data"))?.transpose().or(or_problem(volume.find("/"))?.transpose())
+            }
+            Err(_) => {
+                Some(Err(format!("disk {disk}, which is mounted at {path}, has no readable file system")))
+            }
+        };
+        if let Ok(point) = or_problem(root.resolve(path, LastLink::Follow))? {
+            root.mounts.extend(mounted.map(|mounted| (point.path, mounted)));
+        }
+    }
+    Ok(root)
+}
+
 fn summary(disks: &GuestDisks) -> String {
     let readable = disks.readable.iter().map(|system| system.device().to_owned());
     let others = disks.unsupported.iter().map(|volume| format!("{} ({})", volume.device, volume.cause));

@@ -36,6 +36,7 @@ pub(crate) fn answer(disks: Vec<Arc<dyn Disk>>, query: &FileQuery, send: Output)
         return Err(FilesError::Relative { path: query.path.clone() });
     }
     let namespace = match query.file_system.as_str() {
+        "" if !query.mounts.is_empty() => guest_root::of_container(&disks, &query.mounts)?,
         "" => guest_root::find(&disks)?,
         name => guest_root::named(&disks, name)?,
     };

@@ -33,6 +33,9 @@ pub struct Part {
     /// Name of the volume or image.
     pub name: String,
     pub size_bytes: u64,
+    /// Identifies a volume across renames and restores: the path of its own repository. Empty in backups of 0.3.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub identity: String,
 }
 
 /// A pool, as the owner of a target.

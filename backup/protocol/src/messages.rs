@@ -17,6 +17,9 @@ pub struct Target {
     pub id: Option<String>,
     /// This pool. Nothing is written or removed unless `target.json` names it as the owner.
     pub pool: Owner,
+    /// Limits the uploads and the reads of whole packs, unless it is 0.
+    #[serde(default)]
+    pub bytes_per_s_max: u64,
 }
 
 /// An operation on the target.
@@ -39,7 +42,15 @@ pub enum Request {
     /// Creates the repository if necessary, and stores a backup. Yields `Reply::Saved`.
     Save { repository: String, backup: Box<NewBackup> },
     /// Sends a part's stored pieces in order as `Event::Data`, each verified against its hashes.
-    Restore { repository: String, backup: BackupId, folder: String },
+    Restore {
+        repository: String,
+        backup: BackupId,
+        folder: String,
+        #[serde(default)]
+        options: ReadOptions,
+    },
+    /// Sends the number of each of a part's pieces, followed by a digest of its content, as `Event::Data`.
+    Digests { repository: String, backup: BackupId, folder: String },
     /// Protects a backup from `Forget`, or ends that protection.
     Pin { repository: String, backup: BackupId, pinned: bool },
     /// Removes backups but not their data. Absent ones are ignored, and a pinned one fails the request.
@@ -54,6 +65,18 @@ pub enum Request {
     Files { repository: String, backup: BackupId, query: FileQuery },
 }
 
+/// Size of an item in the reply to `Digests`, which begins with a little-endian `u32`.
+pub const DIGEST_BYTES: usize = 20;
+
+/// The options of reading a part.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub struct ReadOptions {
+    /// Only these pieces are read.
+    pub pieces: Option<Pieces>,
+    /// Whether damaged data is reported by `Event::Lost` and reads as zeros, instead of failing the request.
+    pub skip_damaged: bool,
+}
+
 /// A backup to store.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct NewBackup {
@@ -66,6 +89,9 @@ pub struct NewBackup {
     pub parent: Option<BackupId>,
     /// Whether to read unchanged pieces too, and compare them with the parent.
     pub read_all: bool,
+    /// Whether `read_all` leaves the stored packs to the daily verification.
+    #[serde(default)]
+    pub trusts_packs: bool,
 }
 
 /// The pieces of one part of a new backup.
@@ -78,11 +104,16 @@ pub struct PartPieces {
 }
 
 /// Selects files in a backup; see `pool.v1.BackupFilesRequest`.
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
 pub struct FileQuery {
     pub path: String,
     pub file_system: String,
     pub get: bool,
+    /// The folder of the only disk to read.
+    pub disk: Option<String>,
+    /// A container's mounts, each as the number of its disk and its path.
+    pub mounts: Vec<(u8, String)>,
 }
 
 /// A message of the process.
@@ -104,6 +135,8 @@ pub enum Event {
     Data {
         offset: u64,
     },
+    /// These bytes of a part are damaged.
+    Lost(Range<u64>),
     File(FileEntry),
     Done(Reply),
     Failed(Failure),

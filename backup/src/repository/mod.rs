@@ -18,7 +18,7 @@ use backup_store::Target;
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use std::collections::BTreeMap;
-use std::io::ErrorKind::{InvalidInput, NotFound, PermissionDenied, StorageFull, TimedOut, UnexpectedEof};
+use std::io::ErrorKind::{InvalidData, NotFound, UnexpectedEof};
 use std::{io, ops::Range, sync::Arc};
 
 /// A read or write that yields wrong data is repeated once, since the fault may have been in transit.
@@ -52,6 +52,11 @@ pub fn list(target: &Target) -> Result<Vec<String>> {
     }
     paths.sort();
     Ok(paths)
+}
+
+/// Returns the Unix time for a new mark.
+pub fn now_ms() -> u64 {
+    u64::try_from(jiff::Timestamp::now().as_millisecond()).unwrap_or(0)
 }
 
 /// Returns whether a text is safe as one component of a path.
@@ -106,7 +111,7 @@ impl Repository {
         Ok(Inventory::new(&self.path(""), files))
     }
 
-    /// Reads a file or a range. It counts as damaged if it is absent, too short or unreadable, or if `decode` rejects it.
+    /// Reads a file or a range. It counts as damaged if it is absent, too short or corrupt, or if `decode` rejects it.
     pub fn read<T>(
         &self,
         name: &str,
@@ -132,10 +137,9 @@ impl Repository {
         Err(Error::damaged(path))
     }
 
-    /// Disks, ZFS and Garage report corruption as a read error. Unlike in an outage, other files remain readable.
+    /// A disk that has been disconnected fails every read, so other files must remain readable.
     fn is_fault_of_file(&self, error: &io::Error) -> bool {
-        !matches!(error.kind(), TimedOut | PermissionDenied | InvalidInput | StorageFull)
-            && self.target.check_readable().is_ok()
+        error.kind() == InvalidData && self.target.check_readable().is_ok()
     }
 
     /// Returns whether a small file exists, without relying on a listing.
@@ -189,6 +193,13 @@ impl Repository {
     pub fn marks(&self) -> Result<Marks> {
         Ok(unless_damaged(self.read(MARKS_FILE, None, |data| self.key.open_document(&data)))?
             .unwrap_or_default())
+    }
+
+    /// Keeps new backups from referring to these packs. Pruning still keeps a marked pack that a backup needs.
+    pub fn avoid_packs(&self, packs: &[Id]) -> Result<()> {
+        let mut marks: Marks = packs.iter().map(|id| (*id, now_ms())).collect();
+        marks.extend(self.marks()?);
+        self.write_marks(&marks)
     }
 
     pub fn write_marks(&self, marks: &Marks) -> Result<()> {

@@ -6,20 +6,42 @@ use super::index::{Condition, Index, Pack};
 use super::{Repository, inventory::FileKind, packer::Packer};
 use crate::error::{Error, Result, unless_damaged};
 use crate::format::{Id, pack};
-use crate::parallel;
+use crate::parallel::{self, lock};
+use std::io::ErrorKind::{PermissionDenied, TimedOut};
+use std::sync::Mutex;
+
+/// Number of unreadable packs at which an examination gives up, since each costs the target's retries.
+const UNREADABLE_MAX: usize = 16;
 
 /// Reads the doubtful packs and the selected ones completely. Afterwards each pack is either sound or damaged.
+///
+/// A pack that the target refuses to send is neither, and fails the examination: Garage answers for a corrupt file as
+/// other servers do when they throttle.
 pub fn examine(repository: &Repository, index: &mut Index, selected: impl Fn(&Pack) -> bool) -> Result<()> {
     index.edit(|packs| {
         let chosen: Vec<_> =
             packs.iter_mut().filter(|pack| pack.condition == Condition::Doubtful || selected(pack)).collect();
         repository.daemon.begin(chosen.iter().map(|pack| pack::size(&pack.blobs)).sum())?;
-        parallel::for_each(chosen.into_iter(), |pack| examine_pack(repository, pack))
+        let unreadable = Mutex::new(Vec::new());
+        let chosen = chosen.into_iter().take_while(|_| lock(&unreadable).len() < UNREADABLE_MAX);
+        parallel::for_each(chosen, |pack| match examine_pack(repository, pack) {
+            Err(Error::Store(error))
+                if !matches!(error.kind(), TimedOut | PermissionDenied)
+                    && repository.target.check_readable().is_ok() =>
+            {
+                lock(&unreadable).push((pack.id, error));
+                Ok(())
+            }
+            other => other,
+        })?;
+        let (packs, mut errors): (_, Vec<_>) = lock(&unreadable).drain(..).unzip();
+        errors.pop().map_or(Ok(()), |source| Err(Error::UnreadablePacks { packs, source }))
     })
 }
 
 fn examine_pack(repository: &Repository, pack: &mut Pack) -> Result<()> {
     let (key, pack_bytes) = (&repository.key, pack::size(&pack.blobs));
+    repository.daemon.throttle(pack_bytes as usize)?;
     let mut intact = Vec::new();
     let whole = unless_damaged(repository.read(&pack.name(), None, |data| {
         intact =

@@ -1,11 +1,11 @@
-//! Lists, pins and forgets backups. None of this needs the index.
+//! Lists, pins and forgets backups.
 
 use crate::error::{Error, Result, unless_damaged};
 use crate::format::Id;
-use crate::layout::Summary;
+use crate::layout::{Root, Summary};
 use crate::parallel::{READERS, read_ahead};
-use crate::repository::{FileKind, Repository};
-use backup_protocol::{BackupId, Listed, Listing, Reply};
+use crate::repository::{FileKind, Index, Repository};
+use backup_protocol::{BackupId, Description, Listed, Listing, Reply};
 use std::cmp::Reverse;
 
 /// The folder with a file for each pinned backup, which restic ignores.
@@ -17,16 +17,31 @@ fn pin_file(backup: BackupId) -> String {
 
 pub fn list(repository: &Repository) -> Result<Reply> {
     let pins = repository.list(PINS_FOLDER)?;
-    let mut listing = Listing::default();
+    let (mut listing, mut rewritten) = (Listing::default(), Vec::new());
     let read = |id: &Id| unless_damaged(repository.read_document(FileKind::Snapshot, *id));
     read_ahead(READERS, &repository.ids(FileKind::Snapshot)?, read, |id, snapshot| {
         let pinned = pins.size(&pin_file(id.backup())).is_some();
         match snapshot.as_ref().and_then(Summary::of) {
             Some(summary) => listing.backups.push(Listed { pinned, ..summary.into_listed(id.backup()) }),
-            None => listing.unreadable.push(id.backup()),
+            None => match snapshot.filter(|it| it.poold.is_null()) {
+                Some(snapshot) => rewritten.push((id.backup(), snapshot.tree, pinned)),
+                None => listing.unreadable.push(id.backup()),
+            },
         }
         Ok(())
     })?;
+    if !rewritten.is_empty() {
+        let index = Index::load(repository, &repository.inventory()?)?;
+        for (id, tree, pinned) in rewritten {
+            let Some(root) = unless_damaged(Root::read(repository, &index, tree))? else {
+                listing.unreadable.push(id);
+                continue;
+            };
+            // restic has given the backup a new ID, which has lost any pin, so no retention applies to it.
+            let description = Description { plan: String::new(), ..root.manifest.description };
+            listing.backups.push(Listed { id, description, read_bytes: 0, added_bytes: 0, pinned });
+        }
+    }
     if !listing.unreadable.is_empty() {
         // Another process may have forgotten them meanwhile.
         let remaining = repository.ids(FileKind::Snapshot)?;

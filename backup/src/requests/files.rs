@@ -24,7 +24,8 @@ pub fn serve(repository: &Repository, backup: BackupId, query: &FileQuery) -> Re
         failure: Mutex::default(),
     });
     let mut disks: Vec<Arc<dyn Disk>> = Vec::new();
-    for part in root.manifest.description.parts.iter().filter(|part| part.folder.starts_with(DISK_PREFIX)) {
+    let parts = root.manifest.description.parts.iter().filter(|part| part.folder.starts_with(DISK_PREFIX));
+    for part in parts.filter(|part| query.disk.as_ref().is_none_or(|only| *only == part.folder)) {
         let pieces = root.pieces(repository, &chunks.index, &part.folder)?;
         disks.push(Arc::new(StoredDisk { chunks: chunks.clone(), pieces, size_bytes: part.size_bytes }));
     }
@@ -54,6 +55,10 @@ impl Chunks {
             cache.iter().position(|(cached, _)| *cached == id).and_then(|position| cache.remove(position));
         let data = match cached {
             Some((_, data)) => data,
+            // After an outage, later damage must not take the place of its error.
+            None if lock(&self.failure).as_ref().is_some_and(|it| !matches!(it, Error::Damaged { .. })) => {
+                return Err("the target is unavailable".into());
+            }
             None => match self.index.read(&self.repository, (BlobKind::Data, id)) {
                 Ok(data) => Some(data.into()),
                 Err(error) => match lock(&self.failure).insert(error) {

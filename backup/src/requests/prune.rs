@@ -11,7 +11,7 @@
 use super::usage::{Health, Usage};
 use crate::error::{Error, Result};
 use crate::format::{Blob, Handle, Id, pack};
-use crate::repository::{FileKind, Index, Marks, Pack, Packer, Repository, repair};
+use crate::repository::{FileKind, Index, Marks, Pack, Packer, Repository, now_ms, repair};
 use backup_protocol::{BackupId, Reply};
 use std::cmp::Reverse;
 use std::collections::{HashMap, HashSet};
@@ -33,7 +33,7 @@ pub fn prune(repository: &Repository, expected: &[BackupId], grace_ms: u64) -> R
     if let Some((backup, _)) = usage.damaged.iter().find(|(_, health)| *health == Health::Unreadable) {
         return Err(Error::UnreadableBackup(*backup));
     }
-    let now_ms = u64::try_from(jiff::Timestamp::now().as_millisecond()).unwrap_or(0);
+    let now_ms = now_ms();
     let old_marks = repository.marks()?;
     let marked_ms = |pack: &Pack| old_marks.get(&pack.id).map(|ms| now_ms.min(*ms));
     let is_due = |pack: &Pack| marked_ms(pack).is_some_and(|ms| now_ms - ms >= grace_ms);

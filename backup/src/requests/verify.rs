@@ -33,7 +33,13 @@ pub fn verify(repository: &Repository, slice: Slice) -> Result<Reply> {
     let inventory = repository.inventory()?;
     let key_lost = inventory.has_data() && !repository.is_initialized()?;
     let mut index = Index::load(repository, &inventory)?;
-    repair::examine(repository, &mut index, |pack| slice.contains(pack))?;
+    let examined = repair::examine(repository, &mut index, |pack| slice.contains(pack));
+    if let Err(Error::UnreadablePacks { packs, .. }) = &examined
+        && let Err(error) = repository.avoid_packs(packs)
+    {
+        eprintln!("can't mark the unreadable packs: {error}");
+    }
+    examined?;
     let damaged: Vec<_> =
         Usage::of(repository, &index, &snapshots)?.damaged.iter().map(|(id, _)| *id).collect();
     let damaged_packs = index.packs().iter().filter(|pack| pack.indexed && !pack.is_sound()).count();

@@ -215,7 +215,7 @@ impl Store for Folder {
                 return Err(too_short(&range));
             }
             let mut data = vec![0; read_len(&range)?];
-            file.read_exact_at(&mut data, range.start)?;
+            file.read_exact_at(&mut data, range.start).map_err(|error| classify(&file, error))?;
             // The read-ahead beyond the range stays for the next read.
             drop_cache(&file, range.end);
             Ok(data.into())
@@ -258,6 +258,15 @@ impl Store for Folder {
             Ok(())
         })
     }
+}
+
+/// A local file system reports a bad sector or checksum as EIO. On a share, EIO also means a timeout.
+fn classify(file: &File, error: io::Error) -> io::Error {
+    /// The magic numbers of ext4, XFS, btrfs and ZFS.
+    const LOCAL: [u32; 4] = [0xef53, 0x5846_5342, 0x9123_683e, 0x2fc1_2fc1];
+    let is_corrupt = matches!(Errno::from_io_error(&error), Some(Errno::IO | Errno::BADMSG | Errno::UCLEAN))
+        && fs::fstatfs(file).is_ok_and(|it| LOCAL.contains(&(it.f_type as u32)));
+    if is_corrupt { io::Error::new(ErrorKind::InvalidData, error) } else { error }
 }
 
 fn parent_and_name(path: &str) -> (&str, &str) {

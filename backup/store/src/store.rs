@@ -21,7 +21,8 @@ pub struct StoredFile {
 /// Blocking access to the files of a target. Paths are relative to its root, and have no trailing slash.
 ///
 /// Errors name the file. Only an absent file yields [`io::ErrorKind::NotFound`], and only a file that is too short for a
-/// range yields [`io::ErrorKind::UnexpectedEof`].
+/// range yields [`io::ErrorKind::UnexpectedEof`]. A read yields [`io::ErrorKind::InvalidData`] only if the storage
+/// knows the file to be corrupt. No other error says anything about a file.
 pub trait Store: Send + Sync {
     /// Lists all complete files below a folder, at any depth. An absent folder is empty.
     fn list(&self, folder: &str) -> io::Result<Vec<StoredFile>>;

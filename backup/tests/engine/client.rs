@@ -29,6 +29,7 @@ pub fn settings(location: Location, pool: &str) -> Target {
         key: SecretText(KEY.into()),
         id: None,
         pool: Owner { id: pool.into(), name: pool.into() },
+        bytes_per_s_max: 0,
     }
 }
 
@@ -120,11 +121,16 @@ impl Client {
         for disk in &vm.0 {
             let mut numbers = disk.seeds.keys();
             let (repository, folder) = (self.repository.clone(), disk.part.folder.clone());
-            self.exchange(&Request::Restore { repository, backup, folder }, |_, event, data| {
-                let number = *numbers.next().unwrap();
-                assert!(matches!(event, Event::Data { offset } if offset == disk.part.piece(number).start));
-                assert!(data == disk.piece(number), "piece {number} differs");
-            })?;
+            self.exchange(
+                &Request::Restore { repository, backup, folder, options: Default::default() },
+                |_, event, data| {
+                    let number = *numbers.next().unwrap();
+                    assert!(
+                        matches!(event, Event::Data { offset } if offset == disk.part.piece(number).start)
+                    );
+                    assert!(data == disk.piece(number), "piece {number} differs");
+                },
+            )?;
             assert_eq!(numbers.next(), None);
         }
         Ok(())

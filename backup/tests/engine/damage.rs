@@ -158,3 +158,22 @@ fn full_read_does_not_inherit_corruption() {
         client.save(&vm, NewBackup { read_all: true, ..vm.since(id, &vm) });
     }
 }
+
+#[test]
+fn throttled_read_is_not_damage_and_removes_nothing() {
+    for folder in ["/data/", "/index/", "/snapshots/", "/keys/"] {
+        let (memory, vm, id) = crate::prune::half_used();
+        let files = || ["data", "index", "snapshots", "keys"].map(|folder| memory.paths(folder));
+        let before = files();
+        let mut client = memory.faulty(move |call, path| {
+            (call == Call::Read && path.contains(folder)).then_some(Fault::Throttle)
+        });
+        for result in [client.verify().map(drop), client.prune(&[id]).map(drop), client.restore(id, &vm)] {
+            assert_eq!(result.unwrap_err().kind, FailureKind::Unavailable, "{folder}");
+        }
+        assert_eq!(files(), before, "{folder}");
+        let mut client = memory.client("ours");
+        client.prune_twice(&[id]);
+        client.restore(id, &vm).unwrap();
+    }
+}

@@ -27,7 +27,13 @@ fn files_are_read_except_for_those_whose_data_is_lost() {
     let pack = packs.map(Result::unwrap).max_by_key(|pack| pack.metadata().unwrap().len()).unwrap().path();
     let backup = client.try_save(&vm, vm.full()).unwrap().backup.id;
 
-    let query = FileQuery { path: "/data".into(), file_system: String::new(), get: true };
+    let query = FileQuery {
+        path: "/data".into(),
+        file_system: String::new(),
+        get: true,
+        disk: None,
+        mounts: Vec::new(),
+    };
     let request = Request::Files { repository: REPOSITORY.into(), backup, query };
     let mut found = Vec::new();
     let collect = |_: &mut Client, event, data: Vec<u8>| match event {
@@ -40,7 +46,8 @@ fn files_are_read_except_for_those_whose_data_is_lost() {
     crate::damage::flip_large_files(&pack);
     assert_eq!(client.exchange(&request, |_, _, _| {}).unwrap_err().kind, FailureKind::Damaged);
 
-    let query = FileQuery { path: "/".into(), file_system: String::new(), get: true };
+    let query =
+        FileQuery { path: "/".into(), file_system: String::new(), get: true, disk: None, mounts: Vec::new() };
     let (mut failed, mut has_other) = (Vec::new(), false);
     let collect = |_: &mut Client, event, data: Vec<u8>| match event {
         Event::File(entry) if !entry.problem.is_empty() => failed.push(entry.path),

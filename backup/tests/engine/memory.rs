@@ -22,6 +22,8 @@ pub enum Fault {
     Fail,
     /// The error of a bad sector.
     IoError,
+    /// The server refuses the call for now.
+    Throttle,
     /// A write takes effect, but reports an error.
     FailLate,
     /// A write or removal is only acknowledged; a read finds no file.
@@ -126,7 +128,8 @@ impl Faulty {
     fn fault(&self, call: Call, path: &str) -> io::Result<Option<Fault>> {
         match self.hook.lock().unwrap()(call, path) {
             Some(Fault::Fail) => Err(ErrorKind::TimedOut.into()),
-            Some(Fault::IoError) => Err(io::Error::from_raw_os_error(libc::EIO)),
+            Some(Fault::IoError) => Err(ErrorKind::InvalidData.into()),
+            Some(Fault::Throttle) => Err(io::Error::other("503 SlowDown")),
             other => Ok(other),
         }
     }

@@ -85,7 +85,11 @@ fn changed_bits_are_found_and_the_next_run_heals_them() {
     for server in servers() {
         let (mut client, vm, id) = start(&server);
         flip_large_files(&server.data_directory());
-        assert_eq!(client.verify().unwrap().damaged, [id]);
+        // A server may answer for a corrupt file as it does when it throttles.
+        match client.verify() {
+            Ok(found) => assert_eq!(found.damaged, [id]),
+            Err(failure) => assert!(failure.remedy.contains("remove it there"), "{failure:?}"),
+        }
         client.save(&vm, vm.since(id, &vm));
         client.restore(id, &vm).unwrap();
     }

@@ -44,7 +44,12 @@ impl Disk {
 impl Vm {
     /// Adds a disk with these pairs of a piece's number and its seed.
     pub fn with_disk(mut self, size_bytes: u64, seeds: impl IntoIterator<Item = (u32, u64)>) -> Self {
-        let part = Part { folder: format!("disk-{}", self.0.len()), name: "web-root".into(), size_bytes };
+        let part = Part {
+            folder: format!("disk-{}", self.0.len()),
+            name: "web-root".into(),
+            size_bytes,
+            identity: String::new(),
+        };
         self.0.push(Disk { part, seeds: seeds.into_iter().collect(), zero_bytes: 0, image: None });
         self
     }
@@ -81,6 +86,7 @@ impl Vm {
             pieces,
             parent: None,
             read_all: false,
+            trusts_packs: false,
         }
     }
 

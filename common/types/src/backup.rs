@@ -33,6 +33,7 @@ pub enum BackupContent {
     Vm,
     Volume,
     Pool,
+    Template,
 }
 
 /// The first 64 bits of a restic snapshot's ID, which identify a backup within its repository.
@@ -51,6 +52,7 @@ impl BackupContent {
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Vm => "vm",
+            Self::Template => "template",
             Self::Volume => "volume",
             Self::Pool => "pool",
         }

@@ -142,6 +142,8 @@ pub enum Feature {
     StoreJournals,
     /// Replicas move between disks, and placement spreads templates and thin volumes over them.
     ReplicaMoves,
+    /// Restored objects keep their identity, and plans cover templates and copy to a second target.
+    CompleteRestores,
     /// The pool records the progress of scrubs.
     ScrubCursors,
     /// After a blackout, a VM boots from its flushed writes although the host of a replica stays down.
@@ -218,6 +220,7 @@ impl Feature {
             Self::HostHealth
             | Self::StoreJournals
             | Self::ReplicaMoves
+            | Self::CompleteRestores
             | Self::ScrubCursors
             | Self::FlushedBoots
             | Self::PartialDeliveries => 7,

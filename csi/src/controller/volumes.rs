@@ -14,7 +14,7 @@ use crate::wire::{self, Empty};
 use proto::v1::{self, Volume};
 use tonic::{Code, Result, Status};
 
-pub const ID_LABEL: &str = "csi.poold/volume";
+pub const ID_LABEL: &str = proto::labels::CLAIM_LABEL;
 
 pub fn is_live(volume: &Volume) -> bool {
     volume.labels.get(ID_LABEL) == Some(&volume.name)

@@ -106,6 +106,7 @@ pub const ALL: &[(&str, Source)] = &[
     ("qemu-io", Debian("qemu-utils")),
     ("qemu-system-x86_64", Debian("qemu-system-x86")),
     ("rbd", Debian("ceph-common")),
+    ("rclone", Debian("rclone")),
     ("restic", Debian("restic")),
     ("setcap", Debian("libcap2-bin")),
     ("sfdisk", Debian("fdisk")),

@@ -4,4 +4,5 @@ pub mod oidc;
 pub mod proxy;
 pub mod registry;
 pub mod s3;
+pub mod throttle;
 pub mod web;

@@ -207,4 +207,22 @@ impl S3Server {
             Ok(std::net::TcpStream::connect(self.address).is_ok())
         })
     }
+
+    /// Adds the bucket as the target `offsite` of a pool, behind a throttle. The key is `offsite.key` in the pool's folder.
+    ///
+    /// # Errors
+    /// The pool refuses the target.
+    pub fn add_to(&self, pool: &crate::Pool) -> Result<super::throttle::Throttle> {
+        let (throttle, dir) = (super::throttle::Throttle::start(self.address())?, pool.dir().display());
+        let (id, secret, region) = (self.access_key_id(), self.secret_access_key(), self.region());
+        std::fs::write(
+            pool.dir().join("s3.toml"),
+            format!("access_key_id = '{id}'\nsecret_access_key = '{secret}'\nregion = '{region}'"),
+        )?;
+        let url = self.url().replace(&self.address().to_string(), &throttle.address.to_string());
+        pool.run(&format!(
+            "backup target add offsite --s3 {url} --credentials {dir}/s3.toml --key-out {dir}/offsite.key"
+        ))?;
+        Ok(throttle)
+    }
 }

@@ -172,7 +172,7 @@ static STEPS: &[Step] = &[
         .full(),
     Step::new("long-tests", "tests that are marked as long", long_tests)
         .needs(TESTS)
-        .tools(&["virtualenv minio ntfy grpcurl"])
+        .tools(&["virtualenv minio rclone ntfy grpcurl"])
         .long(),
     Step::new("long-footprint", "the memory of the release programs", long_footprint)
         .needs(PROGRAMS)

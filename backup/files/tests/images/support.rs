@@ -96,5 +96,11 @@ impl Guest {
 pub fn query(text: &str) -> FileQuery {
     let (verb, rest) = text.split_once(' ').unwrap_or((text, ""));
     let (file_system, path) = rest.split_once(':').unwrap_or(("", rest));
-    FileQuery { path: path.to_owned(), file_system: file_system.to_owned(), get: verb == "get" }
+    FileQuery {
+        path: path.to_owned(),
+        file_system: file_system.to_owned(),
+        get: verb == "get",
+        disk: None,
+        mounts: Vec::new(),
+    }
 }

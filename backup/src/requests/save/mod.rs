@@ -39,12 +39,12 @@ pub fn save(repository: &Repository, backup: &NewBackup) -> Result<Reply> {
 }
 
 /// Creates the repository or takes in the packs of failed attempts, and returns the blobs that need not be sent.
-/// A run that reads all pieces also reads all packs, so that it can't inherit corruption.
+/// A full run that a user requests also reads all packs, so that it can't inherit corruption.
 fn prepare(repository: &Repository, backup: &NewBackup) -> Result<Index> {
     let inventory = repository.inventory()?;
     repository.initialize(&inventory)?;
     let mut index = Index::load(repository, &inventory)?;
-    if backup.read_all {
+    if backup.read_all && !backup.trusts_packs {
         repair::examine(repository, &mut index, |_| true)?;
     }
     if index.damaged_files > 0 || index.packs().iter().any(|pack| !pack.is_sound() || !pack.indexed) {

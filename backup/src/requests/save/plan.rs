@@ -2,7 +2,7 @@
 
 use crate::error::{Error, Result};
 use crate::format::Id;
-use crate::layout::{CHUNK_BYTES, MANIFEST_FILE, Piece, PieceMap, piece_bytes};
+use crate::layout::{CHUNK_BYTES, MANIFEST_FILE, Piece, PieceMap, contains, piece_bytes};
 use crate::repository::{Index, is_name};
 use backup_protocol::{NewBackup, PIECE_BYTES, Part, PartPieces, Pieces};
 use std::collections::HashSet;
@@ -36,10 +36,6 @@ pub fn validate(backup: &NewBackup) -> Result<()> {
 
 pub fn numbers(pieces: &Pieces) -> impl Iterator<Item = u32> {
     pieces.iter().cloned().flatten()
-}
-
-fn contains(pieces: &Pieces, number: u32) -> bool {
-    pieces.get(pieces.partition_point(|range| range.end <= number)).is_some_and(|range| range.start <= number)
 }
 
 fn is_unchanged(listed: &PartPieces, number: u32) -> bool {

@@ -124,7 +124,7 @@ async fn exchange(
             data.extend_from_slice(&part);
         } else if head.status.is_success() {
             let cause = format!("the server sent more than the expected {bytes_max} bytes");
-            return Err(io::Error::new(ErrorKind::InvalidData, cause));
+            return Err(io::Error::new(ErrorKind::FileTooLarge, cause));
         } else {
             break;
         }

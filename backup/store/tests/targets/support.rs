@@ -25,7 +25,13 @@ pub fn credentials(server: &S3Server) -> S3Credentials {
 
 pub fn settings(location: &Location, pool: &str) -> backup_protocol::Target {
     let pool = Owner { id: format!("{pool}-id"), name: pool.to_owned() };
-    backup_protocol::Target { location: location.clone(), key: SecretText("a".repeat(64)), id: None, pool }
+    backup_protocol::Target {
+        location: location.clone(),
+        key: SecretText("a".repeat(64)),
+        id: None,
+        pool,
+        bytes_per_s_max: 0,
+    }
 }
 
 pub fn target(location: &Location) -> Target {

@@ -57,7 +57,7 @@ pub fn references(settings: &Settings) -> Vec<Reference> {
             "cluster" => names::Kind::Cluster,
             "hosts" => names::Kind::Host,
             "groups" => names::Kind::Group,
-            "target" => names::Kind::BackupTarget,
+            "target" | "copy_target" => names::Kind::BackupTarget,
             _ => continue,
         };
         let items = value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice).iter();

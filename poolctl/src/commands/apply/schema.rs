@@ -188,6 +188,7 @@ const GROUP: Table = &[
 const BACKUP_PLAN: Table = &[
     ("target", Type::Text),
     ("all", Type::Flag),
+    ("everything", Type::Flag),
     ("selector", Type::Selector),
     ("vms", NAMES),
     ("groups", NAMES),
@@ -198,6 +199,8 @@ const BACKUP_PLAN: Table = &[
     ("every_ms", Type::Duration(1)),
     ("timezone", Type::Text),
     ("keep", Type::Retention),
+    ("copy_target", Type::Text),
+    ("copy_keep", Type::Retention),
     ("test", Type::Choice(&["never", "daily", "weekly", "monthly"])),
     ("paused", Type::Flag),
 ];
@@ -247,12 +250,12 @@ impl Kind {
             Self::Volume => {
                 "epoch owner replicas isr_version nbd health origin snapshots used_bytes physical_bytes scrub \
                  last_scrub io problem pending boot outgrows damage attached_to vm_state content below_default \
-                 backup_held_bytes"
+                 backup_held_bytes replaced serial"
             }
             Self::Vm => {
                 "state host epoch problem home pending seed boot_notes power_was_cut since_ms guest \
                  boot_memory_bytes own_disks backup seed.instance_id seed.user_data_bytes \
-                 seed.network_config_bytes seed.keys_replaced_revision seed.network_changed container undo_until_ms"
+                 seed.network_config_bytes seed.keys_replaced_revision seed.network_changed container undo_until_ms replaced"
             }
             Self::Group => "",
             Self::BackupPlan => "next_ms last_ms selected",

@@ -3,6 +3,7 @@
 mod files;
 pub(crate) mod plan;
 mod restore;
+mod restore_all;
 mod target;
 mod view;
 
@@ -11,6 +12,7 @@ use crate::{
     cells::printable,
     client::{call, new_meta},
     commands::monitoring::task::end_of_pool_task,
+    commands::vm::console::screen::last_screenshot,
     confirm::confirm,
     failure::{Exit, Failure},
     names::{Kind, NewObject},
@@ -20,11 +22,11 @@ use crate::{
 };
 use clap::{Args, Subcommand};
 use proto::v1::{
-    Backup, BackupRef, BackupTasks, ListBackupRepositoriesRequest, ListBackupsRequest, PinBackupRequest,
-    PruneBackupsRequest, RunBackupRequest, Task, VerifyBackupsRequest,
-    backup_service_client::BackupServiceClient,
+    Backup, BackupRef, BackupTasks, ListBackupRepositoriesRequest, ListBackupsRequest,
+    ListUnprotectedRequest, ListUnprotectedResponse, PinBackupRequest, PruneBackupsRequest, RunBackupRequest,
+    Task, VerifyBackupsRequest, backup_service_client::BackupServiceClient,
 };
-use std::time::Duration;
+use std::{path::PathBuf, time::Duration};
 
 /// Timeout for a call that reads a target. The host gives up on a stalled target earlier, and keep-alive pings detect a
 /// dead host.
@@ -39,7 +41,7 @@ pub enum BackupCommand {
     /// Manage plans, which take backups or VM snapshots on a schedule
     #[command(subcommand)]
     Plan(plan::PlanCommand),
-    /// Back up VMs, volumes or the pool state now
+    /// Back up VMs, volumes, templates or the pool state now
     Run(RunArguments),
     /// List the repositories, or the backups of one source
     List {
@@ -49,9 +51,11 @@ pub enum BackupCommand {
         #[command(flatten)]
         on: OnTarget,
     },
+    /// List the VMs, volumes and templates that no plan backs up
+    Unprotected,
     /// Show backups
     Show(Backups),
-    /// Restore a VM or a disk into new volumes, completely or not at all
+    /// Restore a VM, a disk or a template into new volumes, completely or not at all
     Restore(restore::RestoreArguments),
     /// List or restore single files of a backup
     Files(files::FilesArguments),
@@ -62,7 +66,7 @@ pub enum BackupCommand {
     /// Delete backups; a later prune frees their space
     ///
     /// SOURCE@all deletes all backups of a source. SOURCE@missing accepts the loss of backups that have vanished from
-    /// the target.
+    /// the target, and removes no file.
     Delete {
         #[command(flatten)]
         backups: Backups,
@@ -88,6 +92,9 @@ pub enum BackupCommand {
     Test {
         #[command(flatten)]
         backups: Backups,
+        /// Save the last picture of the VM's screen as a PNG file
+        #[arg(long, value_name = "FILE", value_hint = clap::ValueHint::FilePath, conflicts_with = "detach")]
+        screenshot: Option<PathBuf>,
         #[command(flatten)]
         wait: Waiting,
     },
@@ -96,7 +103,7 @@ pub enum BackupCommand {
 /// Arguments of `poolctl backup run`.
 #[derive(Debug, Args)]
 pub struct RunArguments {
-    /// Each VM or volume, or `pool/` for the pool state
+    /// Each VM, volume or template, or `pool/` for the pool state
     #[arg(required = true, value_name = "SOURCE", value_parser = reference::name)]
     sources: Vec<String>,
     /// Target to write to [default: the pool's only target]
@@ -194,6 +201,11 @@ pub async fn run(command: BackupCommand, session: &mut Session) -> Result<(), Fa
             };
             batch::each(session, backups, show).await
         }
+        BackupCommand::Unprotected => {
+            let list = unprotected(session).await?;
+            session.output.list(list.revision, &list.objects)
+        }
+        BackupCommand::Restore(arguments) if arguments.all => restore_all::run(&arguments, session).await,
         BackupCommand::Restore(arguments) => restore::run(arguments, session).await,
         BackupCommand::Files(arguments) => files::run(arguments, session).await,
         BackupCommand::Pin(backups) => pin(backups, Protection::Pinned, session).await,
@@ -225,16 +237,31 @@ pub async fn run(command: BackupCommand, session: &mut Session) -> Result<(), Fa
                 call!(session.client, BackupServiceClient, prune, request, within TARGET_LIMIT).await?;
             end_of_tasks(session, tasks, "pruning backups of", wait).await
         }
-        BackupCommand::Test { backups: Backups { backups, on }, wait } => {
-            let test = async |session: &mut Session, backup: String| {
-                let request = BackupRef { meta: new_meta(), backup: backup.clone(), target: on.name() };
-                let task =
-                    call!(session.client, BackupServiceClient, test, request, within TARGET_LIMIT).await?;
-                end_of_pool_task(session, task, &format!("backup {backup}"), "testing", wait.detach).await
-            };
-            batch::each(session, backups, test).await
-        }
+        BackupCommand::Test { backups, screenshot, wait } => test(backups, screenshot, wait, session).await,
     }
+}
+
+async fn test(
+    Backups { backups, on }: Backups,
+    screenshot: Option<PathBuf>,
+    wait: Waiting,
+    session: &mut Session,
+) -> Result<(), Failure> {
+    if screenshot.is_some() && backups.len() > 1 {
+        return Err(Failure::new(Exit::Usage, "USAGE", "--screenshot", "one file holds one picture")
+            .with_remedy("test one backup at a time"));
+    }
+    let test = async |session: &mut Session, backup: String| {
+        let (client, object) = (&session.client, format!("backup {backup}"));
+        let request = BackupRef { meta: new_meta(), backup, target: on.name() };
+        let task = call!(client, BackupServiceClient, test, request, within TARGET_LIMIT).await?;
+        if let Some(file) = &screenshot {
+            let end = crate::wait::task(client, proto::TaskId(task.id), &object, "testing");
+            last_screenshot(&format!("backup-test-{}", task.id), file, client, end).await?;
+        }
+        end_of_pool_task(session, task, &object, "testing", wait.detach).await
+    };
+    batch::each(session, backups, test).await
 }
 
 /// Parses the name of a backup. The pool interprets the parts on both sides of the `@`.
@@ -270,6 +297,10 @@ async fn list(source: String, on: &OnTarget, session: &mut Session) -> Result<()
     }
     let cause = format!("the list is incomplete: {}", printable(&list.problems.join("; ")));
     Err(Failure::new(Exit::Failed, "LIST_INCOMPLETE", object, cause))
+}
+
+async fn unprotected(session: &Session) -> Result<ListUnprotectedResponse, Failure> {
+    call!(session.client, BackupServiceClient, list_unprotected, ListUnprotectedRequest::default()).await
 }
 
 async fn fetch(backup: String, on: &OnTarget, session: &Session) -> Result<Backup, Failure> {

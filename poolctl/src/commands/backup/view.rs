@@ -4,11 +4,13 @@ use crate::{
     cells::{bytes, printable, timestamp, words},
     output::Object,
 };
-use proto::v1::{Backup, BackupDisk, BackupRepository};
+use proto::v1::{Backup, BackupDisk, BackupRepository, UnprotectedObject};
 
 /// Names a backup in a sentence.
 pub fn title(backup: &Backup) -> String {
-    format!("backup {}@{} of {}", printable(&backup.name), backup.id, timestamp(backup.created_ms))
+    let vm =
+        if backup.vm.is_empty() { String::new() } else { format!(" (with vm {})", printable(&backup.vm)) };
+    format!("backup {}@{} of {}{vm}", printable(&backup.name), backup.id, timestamp(backup.created_ms))
 }
 
 /// Returns the SOURCE that selects exactly this repository, even after its VM's name has been reused.
@@ -30,7 +32,17 @@ impl Object for BackupRepository {
         let problems = [&self.damage, &self.problem].into_iter().filter(|text| !text.is_empty());
         vec![
             if self.content == "pool" { self.name() } else { printable(&self.name) },
-            format!("{}{}", self.content, if self.orphaned { ",orphaned" } else { "" }),
+            format!(
+                "{}{}",
+                self.content,
+                if self.deleted {
+                    ",orphaned,deleted"
+                } else if self.orphaned {
+                    ",orphaned"
+                } else {
+                    ""
+                }
+            ),
             self.target.clone(),
             self.backups.to_string(),
             timestamp(self.last_ms),
@@ -66,7 +78,11 @@ impl Object for Backup {
             bytes(self.added_bytes),
             if self.kept.is_empty() { "expired".to_owned() } else { words(&self.kept) },
             if self.damaged { "damaged" } else { "" }.to_owned(),
-            format!("{} {}", self.content, self.name),
+            if self.vm.is_empty() {
+                format!("{} {}", self.content, self.name)
+            } else {
+                format!("volume {} of vm {}", self.name, self.vm)
+            },
             self.repository.clone(),
             self.plan.clone(),
             words(&self.disks.iter().map(disk).collect::<Vec<_>>()),
@@ -74,6 +90,21 @@ impl Object for Backup {
             self.not_frozen.clone(),
         ];
         cells.iter().map(|cell| printable(cell)).collect()
+    }
+}
+
+impl Object for UnprotectedObject {
+    const KIND: &'static str = "UnprotectedObject";
+    const COLUMNS: &'static [&'static str] = &["NAME", "CONTENT", "LAST BACKUP", "PROBLEM"];
+    const WIDE: &'static [&'static str] = &[];
+
+    fn name(&self) -> String {
+        format!("{}/{}", self.content, self.name)
+    }
+
+    fn cells(&self) -> Vec<String> {
+        let problem = if self.lost { "its data is lost" } else { "no active plan backs it up" };
+        vec![self.name.clone(), self.content.clone(), timestamp(self.last_ms), problem.to_owned()]
     }
 }
 

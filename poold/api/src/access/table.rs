@@ -264,6 +264,7 @@ pub(super) const PUBLIC: &[(&str, Methods)] = &[
         &[
             ("Run", OPERATE),
             ("ListRepositories", VIEW),
+            ("ListUnprotected", VIEW),
             ("List", VIEW),
             ("Show", VIEW),
             ("Restore", OPERATE),

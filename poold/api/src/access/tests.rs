@@ -111,6 +111,7 @@ fn each_role_may_do_what_its_name_says_and_no_more() {
             "PlanCreate",
             "ListSnapshots",
             "ListRepositories",
+            "ListUnprotected",
             "History",
         ];
         let own = own.contains(&method.as_str()) || service.ends_with("SessionService");

@@ -2,11 +2,11 @@
 
 use super::reference::{self, Selector};
 use crate::views::found;
-use backup_protocol::{BackupContent, BackupId, Listed, Request};
+use backup_protocol::{BackupContent, BackupId, DISK_PREFIX, Listed, Part, Request};
 use futures::{StreamExt as _, future::join_all, stream};
 use pool_state::{
     PoolState,
-    state::{BackupRepository, BackupSource},
+    state::{BackupRepository, BackupSource, RepositoryKey},
 };
 use poold_core::status::{detailed, sentence};
 use poold_host::backup::{Targets, expiry, settings::Manifest};
@@ -22,6 +22,8 @@ pub(super) struct Found {
     pub(super) repository: Arc<BackupRepository>,
     pub(super) backup: Listed,
     pub(super) kept: Vec<&'static str>,
+    /// The disk that was asked for, if this is the backup of its VM.
+    pub(super) disk: Option<Part>,
 }
 
 /// The backups of a source.
@@ -31,9 +33,73 @@ pub(super) struct Catalogue {
     pub(super) backups: Vec<Found>,
     /// Why the list may be incomplete.
     pub(super) problems: Vec<String>,
+    /// The backups of the source itself whose description is damaged.
+    pub(super) unreadable: Vec<(RepositoryKey, BackupId)>,
+}
+
+/// Finds a volume in the backups of VMs.
+enum DiskSearch<'a> {
+    /// By its name at the time, or by the identity of the volume that has the name now.
+    Volume {
+        name: &'a str,
+        identity: Option<String>,
+    },
+    Folder {
+        repository: &'a str,
+        folder: &'a str,
+    },
+}
+
+impl<'a> DiskSearch<'a> {
+    /// Returns `None` if the source, whose `own` repositories are given, is no volume that a VM's backup may have.
+    fn of(state: &PoolState, source: &'a str, own: &[BackupRepository]) -> Option<Self> {
+        let ((content, name), live) = (reference::source(source), live_source(state, source).ok());
+        let content = content.or(own.first().map(|it| it.content)).or(live.map(BackupSource::content));
+        let search = match name.rsplit_once('/') {
+            _ if content.is_some_and(|it| it != BackupContent::Volume) => return None,
+            Some((repository, folder)) => Self::Folder { repository, folder },
+            None => Self::Volume { name, identity: live.map(|it| state.backup_path(it)) },
+        };
+        let is_possible = search.repositories(state).next().is_some();
+        is_possible.then_some(search)
+    }
+
+    fn repositories<'s>(&self, state: &'s PoolState) -> impl Iterator<Item = &'s BackupRepository> {
+        state.backup_repositories.values().filter(move |it| {
+            it.content == BackupContent::Vm
+                && match self {
+                    Self::Folder { repository, .. } => it.key.path == *repository,
+                    Self::Volume { name, identity } => it.volumes.as_ref().is_none_or(|all| {
+                        all.contains(*name) || identity.as_ref().is_some_and(|it| all.contains(it))
+                    }),
+                }
+        })
+    }
+
+    fn disk_in(&self, backup: &Listed) -> Option<Part> {
+        let disks = || backup.description.parts.iter().filter(|part| part.folder.starts_with(DISK_PREFIX));
+        match self {
+            Self::Folder { folder, .. } => disks().find(|it| it.folder == *folder),
+            Self::Volume { name, identity } => disks()
+                .find(|it| Some(&it.identity) == identity.as_ref())
+                .or_else(|| disks().find(|it| it.name == *name)),
+        }
+        .cloned()
+    }
 }
 
 impl Found {
+    /// Refuses a disk's backup for a request that would act on its whole VM.
+    pub(super) fn whole(self, text: &str) -> Result<Self, Status> {
+        if self.disk.is_none() {
+            return Ok(self);
+        }
+        let (vm, id) = (&self.repository.name, self.backup.id);
+        let (cause, remedy) =
+            (format!("it is part of a backup of vm {vm}"), format!("to act on that, write vm/{vm}@{id}"));
+        Err(detailed(Code::FailedPrecondition, "BACKUP_OF_VM", &format!("backup {text}"), &remedy, &cause))
+    }
+
     pub(super) async fn manifest(&self, targets: &Targets) -> Result<Manifest, Status> {
         let key = &self.repository.key;
         let request = Request::Manifest { repository: key.path.clone(), backup: self.backup.id };
@@ -51,7 +117,9 @@ pub(super) fn live_source(state: &PoolState, text: &str) -> Result<BackupSource,
     let (content, name) = reference::source(text);
     let vm = found(state.resolve_vm(name)).map(|vm| BackupSource::Vm(vm.id));
     let volume = found(state.resolve_volume(name)).map(|volume| BackupSource::Volume(volume.id));
+    let template = found(state.resolve_template(name)).map(|it| BackupSource::Template(it.id));
     match content {
+        Some(BackupContent::Template) => template,
         Some(BackupContent::Pool) => Ok(BackupSource::Pool),
         Some(BackupContent::Vm) => vm,
         Some(BackupContent::Volume) => volume,
@@ -59,13 +127,13 @@ pub(super) fn live_source(state: &PoolState, text: &str) -> Result<BackupSource,
             let by_path = || {
                 state.backup_repositories.values().filter(|it| it.key.path == text).find_map(|it| it.source)
             };
-            vm.or_else(|status| volume.ok().or_else(by_path).ok_or(status))
+            vm.or_else(|status| volume.or(template).ok().or_else(by_path).ok_or(status))
         }
     }
 }
 
-/// Returns the repositories of a source, which include those of earlier VMs of its name. A VM hides a volume of the
-/// same name.
+/// Returns the repositories of a source, which include those of earlier VMs of its name. Among the kinds of that
+/// name, the one that `backup run` would save comes first.
 fn matching(state: &PoolState, source: &str, target: Option<BackupTargetId>) -> Vec<BackupRepository> {
     let ((content, name), live) = (reference::source(source), live_source(state, source).ok());
     let is_meant = |it: &&BackupRepository| {
@@ -75,12 +143,15 @@ fn matching(state: &PoolState, source: &str, target: Option<BackupTargetId>) -> 
             && (is_named || it.key.path == name || (live.is_some() && it.source == live))
     };
     let mut all: Vec<_> = state.backup_repositories.values().filter(is_meant).cloned().collect();
-    let first = all.iter().map(|it| it.content as u8).min();
-    all.retain(|it| Some(it.content as u8) == first);
+    let first = all
+        .iter()
+        .map(|it| it.content)
+        .min_by_key(|it| (Some(*it) != live.map(BackupSource::content), *it as u8));
+    all.retain(|it| Some(it.content) == first);
     all
 }
 
-/// Returns the repositories of a source. The list is empty only for a VM or volume that was never backed up.
+/// Returns the repositories of a source. The list is empty for an object that was never backed up by itself.
 pub(super) async fn repositories(
     targets: &Targets,
     source: &str,
@@ -99,14 +170,14 @@ pub(super) async fn repositories(
         .filter(|it| it.foreign_owner.is_some() && on.is_none_or(|on| on == it.id));
     let scans = join_all(foreign.map(|target| targets.scan(target.id))).await;
     let known = matching(&targets.context.consensus.local(), source, on);
-    if known.is_empty() {
+    if known.is_empty() && DiskSearch::of(&targets.context.consensus.local(), source, &[]).is_none() {
         return Err(scans.into_iter().find_map(Result::err).unwrap_or_else(|| no_backups(source)));
     }
     Ok(known)
 }
 
 pub(super) fn no_backups(source: &str) -> Status {
-    let remedy = "`poolctl backup list` shows the VMs and volumes that have backups";
+    let remedy = "`poolctl backup list` shows what has backups of its own; for a disk, name its VM";
     detailed(Code::NotFound, "BACKUP_NOT_FOUND", &format!("backups of {source}"), remedy, "there are none")
 }
 
@@ -115,9 +186,14 @@ pub(super) async fn catalogue(targets: &Targets, source: &str, on: &str) -> Resu
     let read = |repository: BackupRepository| async move {
         (targets.list(&repository.key).await, Arc::new(repository))
     };
-    let mut listings =
-        stream::iter(repositories(targets, source, on).await?).map(read).buffered(LIST_CONCURRENCY);
-    let (mut problems, mut dated) = (Vec::new(), Vec::new());
+    let mut all = repositories(targets, source, on).await?;
+    let state = targets.context.consensus.local();
+    let (search, on) = (DiskSearch::of(&state, source, &all), target(&state, on)?);
+    let is_known = !all.is_empty() || live_source(&state, source).is_ok();
+    let of_vms = search.iter().flat_map(|search| search.repositories(&state));
+    all.extend(of_vms.filter(|it| on.is_none_or(|on| it.key.target == on)).cloned());
+    let mut listings = stream::iter(all).map(read).buffered(LIST_CONCURRENCY);
+    let (mut problems, mut dated, mut unreadable) = (Vec::new(), Vec::new(), Vec::new());
     while let Some((listing, repository)) = listings.next().await {
         let state = targets.context.consensus.local();
         let mut report = |text| {
@@ -130,15 +206,26 @@ pub(super) async fn catalogue(targets: &Targets, source: &str, on: &str) -> Resu
         for (ids, what) in [(&lost, "missing"), (&listing.unreadable, "unreadable")] {
             ids.iter().for_each(|id| report(format!("backup {id} is {what}")));
         }
+        let search = search.as_ref().filter(|_| repository.content == BackupContent::Vm);
+        unreadable.extend(
+            listing.unreadable.iter().filter(|_| search.is_none()).map(|id| (repository.key.clone(), *id)),
+        );
         let (reasons, mut order_ms) = (expiry::reasons(&state, &repository, &listing.backups), 0);
         // A repository's own order holds even if a clock was set back.
         for (backup, kept) in listing.backups.into_iter().zip(reasons).rev() {
             order_ms = backup.description.created_ms.max(u64::saturating_add(order_ms, 1));
-            dated.push((order_ms, Found { repository: repository.clone(), backup, kept }));
+            let disk = match search.map(|it| it.disk_in(&backup)) {
+                Some(None) => continue,
+                disk => disk.flatten(),
+            };
+            dated.push((order_ms, Found { repository: repository.clone(), backup, kept, disk }));
         }
     }
+    if !is_known && dated.is_empty() && problems.is_empty() {
+        return Err(no_backups(source));
+    }
     dated.sort_by_key(|(order_ms, _)| Reverse(*order_ms));
-    Ok(Catalogue { backups: dated.into_iter().map(|(_, found)| found).collect(), problems })
+    Ok(Catalogue { backups: dated.into_iter().map(|(_, found)| found).collect(), problems, unreadable })
 }
 
 /// Returns the backups that an owned target had to list both `before` it was read, and now.
@@ -151,7 +238,7 @@ pub(super) fn expected(state: &PoolState, before: &BackupRepository) -> Vec<Back
 /// Finds one backup. An older one never silently stands in for one that can't be read.
 pub(super) async fn backup(targets: &Targets, text: &str, on: &str) -> Result<Found, Status> {
     let (source, selector) = Selector::parse(text)?;
-    let Catalogue { backups, problems } = catalogue(targets, source, on).await?;
+    let Catalogue { backups, problems, .. } = catalogue(targets, source, on).await?;
     let best =
         backups.into_iter().find(|it| selector.matches(it.backup.id, it.backup.description.created_ms));
     let (object, list) =

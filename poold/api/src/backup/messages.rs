@@ -1,10 +1,10 @@
 //! API messages of targets, repositories, backups and files.
 
 use super::lookup::Found;
-use backup_protocol::{DISK_PREFIX, Event, FileEntry, FileType, Listed, Location};
+use backup_protocol::{BackupContent, DISK_PREFIX, Event, FileEntry, FileType, Listed, Location};
 use pool_state::{
     PoolState,
-    state::{BackupRepository, BackupTarget},
+    state::{BackupRepository, BackupSource, BackupTarget},
 };
 use proto::v1;
 
@@ -44,6 +44,7 @@ pub(super) fn repository(state: &PoolState, repository: &BackupRepository) -> v1
         content: repository.content.as_str().to_owned(),
         name: repository.name.clone(),
         orphaned: repository.source.is_none(),
+        deleted: repository.source.is_none() && repository.last_labels.is_some(),
         backups: repository.backups.len() as u32,
         stored_bytes: repository.stored_bytes,
         last_ms: repository.last_ms,
@@ -54,13 +55,21 @@ pub(super) fn repository(state: &PoolState, repository: &BackupRepository) -> v1
     }
 }
 
-pub(super) fn backup(state: &PoolState, Found { repository, backup, kept }: Found) -> v1::Backup {
-    let Listed { id, description, read_bytes, added_bytes, pinned } = backup;
+pub(super) fn backup(state: &PoolState, Found { repository, backup, kept, disk }: Found) -> v1::Backup {
+    let Listed { id, mut description, read_bytes, added_bytes, pinned } = backup;
+    // Clients name a backup by its repository and ID, which must not stand for the whole VM.
+    let (mut path, mut vm) = (repository.key.path.clone(), String::new());
+    if let Some(disk) = disk {
+        path = format!("{path}/{}", disk.folder);
+        vm = std::mem::replace(&mut description.name, disk.name.clone());
+        (description.content, description.parts) = (BackupContent::Volume, vec![disk]);
+    }
     let disks = description.parts.into_iter().filter(|part| part.folder.starts_with(DISK_PREFIX));
     v1::Backup {
         id: id.to_string(),
         target: state.backup_target_name(repository.key.target),
-        repository: repository.key.path.clone(),
+        repository: path,
+        vm,
         content: description.content.as_str().to_owned(),
         name: description.name,
         created_ms: description.created_ms,
@@ -77,6 +86,16 @@ pub(super) fn backup(state: &PoolState, Found { repository, backup, kept }: Foun
         damaged: repository.damaged.contains(&id),
         networks: Vec::new(),
     }
+}
+
+pub(super) fn unprotected(state: &PoolState, source: BackupSource) -> Option<v1::UnprotectedObject> {
+    let (name, lost) = (state.source_name(source).ok()?, state.is_lost(source));
+    (lost || !state.is_planned(source)).then(|| v1::UnprotectedObject {
+        content: source.content().as_str().to_owned(),
+        name: name.to_owned(),
+        lost,
+        last_ms: state.repositories_of(source).map(|it| it.last_ms).max().unwrap_or(0),
+    })
 }
 
 /// Converts an event of a `Files` request, unless it is of no interest to the client.

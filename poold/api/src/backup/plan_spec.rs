@@ -6,7 +6,7 @@ use jiff::{civil::Time, tz::TimeZone};
 use pool_state::{
     PoolState,
     command::PlanSettings,
-    state::{BackupPlan, Retention, Schedule, Selection},
+    state::{BackupPlan, PlanCopy, Retention, Schedule, Selection},
 };
 use poold_core::convert::metadata;
 use poold_core::status::detailed;
@@ -50,6 +50,11 @@ fn ids<T: Ord>(names: &[String], resolve: impl Fn(&str) -> Result<T, Status>) ->
     names.iter().map(|name| resolve(name)).collect()
 }
 
+fn retention(rules: Option<v1::BackupRetention>) -> Retention {
+    let v1::BackupRetention { last, hourly, daily, weekly, monthly, yearly } = rules.unwrap_or_default();
+    Retention { last, hourly, daily, weekly, monthly, yearly }
+}
+
 /// Resolves and parses the settings of a request.
 pub(super) fn settings(state: &PoolState, spec: &v1::BackupPlanSpec) -> Result<Box<PlanSettings>, Status> {
     let zone = if spec.timezone.is_empty() { Some(TimeZone::system()) } else { time_zone(&spec.timezone) };
@@ -67,11 +72,18 @@ pub(super) fn settings(state: &PoolState, spec: &v1::BackupPlanSpec) -> Result<B
     let target =
         (!spec.target.is_empty()).then(|| found(state.resolve_backup_target(&spec.target))).transpose()?;
     let vm = |name: &str| Ok(found(state.resolve_vm(name))?.id);
-    let v1::BackupRetention { last, hourly, daily, weekly, monthly, yearly } = spec.keep.unwrap_or_default();
+    let copy = match spec.copy_target.as_deref() {
+        None | Some("") => None,
+        Some(name) => Some(PlanCopy {
+            target: found(state.resolve_backup_target(name))?.id,
+            keep: retention(spec.copy_keep),
+        }),
+    };
     Ok(Box::new(PlanSettings {
         target: target.map(|target| target.id),
         selection: Selection {
             all: spec.all,
+            everything: spec.all && spec.everything(),
             selector: metadata::selector(&spec.selector)?,
             vms: ids(&spec.vms, vm)?,
             groups: ids(&spec.groups, |name| Ok(found(state.resolve_group(name))?.id))?,
@@ -80,7 +92,8 @@ pub(super) fn settings(state: &PoolState, spec: &v1::BackupPlanSpec) -> Result<B
         },
         schedule: schedule(spec)?,
         timezone: zone.iana_name().unwrap_or("UTC").to_owned(),
-        keep: Retention { last, hourly, daily, weekly, monthly, yearly },
+        keep: retention(spec.keep),
+        copy,
         test_days: test.1,
         paused: spec.paused,
     }))
@@ -88,8 +101,10 @@ pub(super) fn settings(state: &PoolState, spec: &v1::BackupPlanSpec) -> Result<B
 
 /// Builds the API message for a plan.
 pub(super) fn view(state: &PoolState, plan: &BackupPlan) -> v1::BackupPlan {
-    let Selection { all, vms, groups, volumes, except, selector } = &plan.selection;
-    let Retention { last, hourly, daily, weekly, monthly, yearly } = plan.keep;
+    let Selection { all, vms, groups, volumes, except, selector, everything } = &plan.selection;
+    let rules = |Retention { last, hourly, daily, weekly, monthly, yearly }| {
+        Some(v1::BackupRetention { last, hourly, daily, weekly, monthly, yearly })
+    };
     let names =
         |vms: &BTreeSet<VmId>| vms.iter().filter_map(|id| Some(state.vms.get(id)?.name.clone())).collect();
     let (at, days, every_ms) = match &plan.schedule {
@@ -112,7 +127,10 @@ pub(super) fn view(state: &PoolState, plan: &BackupPlan) -> v1::BackupPlan {
         days,
         every_ms,
         timezone: plan.timezone.clone(),
-        keep: Some(v1::BackupRetention { last, hourly, daily, weekly, monthly, yearly }),
+        keep: rules(plan.keep),
+        everything: Some(*everything),
+        copy_target: Some(plan.copy.map(|copy| state.backup_target_name(copy.target)).unwrap_or_default()),
+        copy_keep: rules(plan.copy.map(|copy| copy.keep).unwrap_or_default()),
         test: TESTS.iter().find(|(_, days)| *days == plan.test_days).map_or("", |(word, _)| word).to_owned(),
         paused: plan.paused,
     };

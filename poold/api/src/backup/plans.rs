@@ -43,7 +43,15 @@ impl BackupPlanService for BackupPlanApi {
         let BackupPlanRequest { meta, name, spec } = request.into_inner();
         let state = self.context.read().await?;
         let plan = found(state.resolve_backup_plan(&name))?.id;
-        let command = BackupCommand::SetPlan { plan, settings: settings(&state, &spec.unwrap_or_default())? };
+        // A client that does not know these settings must not clear them.
+        let (mut spec, present) = (
+            spec.unwrap_or_default(),
+            view(&state, found(state.backup_plan(plan))?).spec.unwrap_or_default(),
+        );
+        spec.everything = spec.everything.or(present.everything);
+        spec.copy_target = spec.copy_target.or(present.copy_target);
+        spec.copy_keep = spec.copy_keep.or(present.copy_keep);
+        let command = BackupCommand::SetPlan { plan, settings: settings(&state, &spec)? };
         let (_, state) = self.context.change(&principal, meta, command.into()).await?;
         Ok(Response::new(view(&state, found(state.backup_plan(plan))?)))
     }

@@ -10,6 +10,7 @@ pub(super) fn source(text: &str) -> (Option<BackupContent>, &str) {
     match text.split_once('/') {
         Some(("vm", name)) => (Some(BackupContent::Vm), name),
         Some(("volume", name)) => (Some(BackupContent::Volume), name),
+        Some(("template", name)) => (Some(BackupContent::Template), name),
         Some(("pool", "")) => (Some(BackupContent::Pool), "pool"),
         _ => (None, text),
     }

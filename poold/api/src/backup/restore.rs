@@ -3,10 +3,13 @@
 use super::lookup::Found;
 use crate::views::found;
 use backup_protocol::{BackupContent, DISK_PREFIX, Part};
-use pool_state::{PoolState, state::RestoreOptions};
+use pool_state::{
+    PoolState,
+    state::{BackupSource, BackupTarget, NetworkLink, ORIGINAL_POOL, RestoreOptions},
+};
 use poold_core::status::detailed;
 use poold_host::backup::settings::{Manifest, Translated};
-use proto::{ByteCount, v1::RestoreBackupRequest};
+use proto::{ByteCount, Feature, v1::RestoreBackupRequest};
 use tonic::{Code, Status};
 
 fn invalid(request: &RestoreBackupRequest, cause: &str, remedy: &str) -> Status {
@@ -28,8 +31,8 @@ fn single_disk<'m>(
                 "restore it with restic and `poold recover --from`, as the manual's page on backups shows";
             Err(invalid(request, "a running pool can't load a pool state", remedy))
         }
-        BackupContent::Vm if request.disk.is_empty() => Ok(None),
-        BackupContent::Vm | BackupContent::Volume => {
+        BackupContent::Vm | BackupContent::Template if request.disk.is_empty() => Ok(None),
+        BackupContent::Vm | BackupContent::Volume | BackupContent::Template => {
             manifest.disks().find(is_named).map(Some).ok_or_else(|| {
                 invalid(
                     request,
@@ -44,49 +47,99 @@ fn single_disk<'m>(
 /// Returns the name for a request that has none. A renamed VM goes by its present name, so that `replace` does not hit
 /// another VM that has taken the old one.
 pub(super) fn default_name(
+    state: &PoolState,
     found: &Found,
     manifest: &Manifest,
     request: &RestoreBackupRequest,
 ) -> Result<String, Status> {
-    Ok(single_disk(manifest, request)?.map_or(&found.repository.name, |disk| &disk.name).clone())
+    let Some(disk) = single_disk(manifest, request)? else { return Ok(found.repository.name.clone()) };
+    let present = state
+        .source_at(&manifest.identity(disk, &found.repository.key.path).path)
+        .filter(|_| request.replace);
+    Ok(present.and_then(|it| state.source_name(it).ok()).unwrap_or(&disk.name).to_owned())
 }
 
 /// Returns the options of the restore, and notes for the user.
 pub(super) fn plan(
     state: &PoolState,
+    backup: &Found,
     manifest: &Manifest,
     request: &RestoreBackupRequest,
 ) -> Result<(RestoreOptions, Vec<String>), Status> {
     let (disk, name) = (single_disk(manifest, request)?, &request.name);
-    let options = RestoreOptions {
+    let content = manifest.description.content;
+    let gives_way = |source| request.replace || (request.replace_lost && state.is_lost(source));
+    let vm = state
+        .resolve_vm(name)
+        .ok()
+        .filter(|it| it.name == *name && disk.is_none() && content == BackupContent::Vm);
+    let volume = state.resolve_volume(name).ok().filter(|it| it.name == *name && disk.is_some());
+    let is_original = match disk {
+        Some(disk) => {
+            disk.name == *name
+                && state.source_at(&manifest.identity(disk, &backup.repository.key.path).path).is_none()
+        }
+        None => [&backup.repository.name, &manifest.description.name].contains(&name),
+    };
+    let mut options = RestoreOptions {
         name: name.clone(),
         folder: disk.map(|disk| disk.folder.clone()),
-        replace: state
-            .vms
-            .values()
-            .find(|vm| request.replace && vm.name == *name && name != pool_state::scope::HIDDEN)
-            .map(|vm| vm.id),
+        replace: vm.map(|it| it.id).filter(|id| gives_way(BackupSource::Vm(*id))),
+        replace_volume: volume.map(|it| it.id).filter(|id| gives_way(BackupSource::Volume(*id))),
         networks: request.networks.clone().into_iter().collect(),
         replicas: (request.replicas > 0).then_some(request.replicas),
+        is_original: is_original && state.has_feature(Feature::CompleteRestores),
+        discard_lost: request.replace_lost,
+        skip_damaged: request.skip_damaged,
     };
     if let Some(disk) = disk {
-        if request.replace || !request.networks.is_empty() {
-            return Err(invalid(
-                request,
-                "--replace and --net apply only to a VM",
-                "give the new volume a free name with --name",
-            ));
+        if !request.networks.is_empty() {
+            return Err(invalid(request, "--net applies only to a VM", "omit it"));
         }
-        found(state.check_restore(&options, None, &[ByteCount(disk.size_bytes)]))?;
-        return Ok((options, Vec::new()));
+        found(state.check_restore(content, &options, None, &[ByteCount(disk.size_bytes)]))?;
+        let note = (options.replace_volume.is_some() && !state.replaces_lost(&options)).then(|| {
+            format!("the present volume will be kept as {name}-old, with a number if that is taken")
+        });
+        return Ok((options, Vec::from_iter(note)));
     }
+    let warnings = guard_addresses(state, backup, manifest, &mut options);
     let Translated { vm, mut notes } = manifest.settings.translate(state, &options)?;
-    if options.replace.is_some() {
+    notes.extend(warnings);
+    if options.replace.is_some() && !state.replaces_lost(&options) {
         notes.push(format!(
             "the present VM will be stopped, and kept as {name}-old, with a number if that is taken"
         ));
     }
     let sizes: Vec<_> = manifest.disks().map(|disk| ByteCount(disk.size_bytes)).collect();
-    found(state.check_restore(&options, Some(&vm), &sizes))?;
+    found(state.check_restore(content, &options, Some(&vm), &sizes))?;
     Ok((options, notes))
+}
+
+/// Keeps a rehearsal off the networks of the pool that owns the target, and returns a note for each of them.
+fn guard_addresses(
+    state: &PoolState,
+    backup: &Found,
+    manifest: &Manifest,
+    options: &mut RestoreOptions,
+) -> Vec<String> {
+    let Ok(BackupTarget { name: target, foreign_owner: Some(owner), .. }) =
+        state.backup_target(backup.repository.key.target)
+    else {
+        return Vec::new();
+    };
+    let mut notes = Vec::new();
+    for name in manifest.settings.networks() {
+        if options.networks.contains_key(name)
+            || state.resolve_network(name).is_ok_and(|it| it.link == NetworkLink::Nat)
+        {
+            continue;
+        }
+        notes.push(if owner == ORIGINAL_POOL {
+options.networks.insert(name.clone(), String::new());
+format!("this counts as a rehearsal until target {target} is taken over, so the VM gets no NIC on {name}; `--net {name}=NETWORK` gives it one")
+} else {
+format!("the VM has the MAC and IP addresses of its original in pool {owner}; if that still runs, use `--net {name}=` or another network")
+});
+    }
+    notes
 }

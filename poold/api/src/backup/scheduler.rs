@@ -209,6 +209,7 @@ mod tests {
             keep: Retention { last: 1, ..Retention::default() },
             test_days: 0,
             paused: false,
+            copy: None,
         });
         let (mut state, _) =
             state.rehearse(BackupCommand::CreatePlan { name: "often".into(), settings }.into(), 1).unwrap();
@@ -224,6 +225,7 @@ mod tests {
                 of_vm: None,
                 delete_ms: 0,
                 purpose,
+                unclean: false,
             };
             state.snapshots.insert(snapshot.id, snapshot);
             expired_snapshots(&state)

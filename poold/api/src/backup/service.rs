@@ -11,7 +11,7 @@ use crate::{
     rpc::pagination,
     views::{self, found},
 };
-use backup_protocol::{self as protocol, BackupId, FileQuery};
+use backup_protocol::{self as protocol, FileQuery};
 use futures::{StreamExt as _, TryStreamExt as _, future, stream::BoxStream};
 use pool_state::{
     PoolState,
@@ -25,7 +25,7 @@ use poold_core::{
 };
 use poold_host::backup::{Targets, descriptor};
 use proto::{
-    BackupTargetId,
+    BackupTargetId, Feature,
     v1::{self, RequestMeta, backup_service_server::BackupService},
 };
 use std::collections::BTreeSet;
@@ -123,8 +123,8 @@ impl BackupApi {
         Ok(Response::new(started))
     }
 
-    /// Returns the repository and the backups that a deletion means.
-    async fn to_delete(&self, text: &str, on: &str) -> Result<(RepositoryKey, Vec<BackupId>), Status> {
+    /// Returns the repository and the work that a deletion means.
+    async fn to_delete(&self, text: &str, on: &str) -> Result<(RepositoryKey, BackupWork), Status> {
         let refused = |reason, cause: &str, remedy: &str| {
             detailed(Code::FailedPrecondition, reason, &format!("backup {text}"), remedy, cause)
         };
@@ -132,12 +132,18 @@ impl BackupApi {
             refused("BACKUP_PINNED", &format!("backup {id} is pinned"), "run `poolctl backup unpin` first")
         };
         let Some((source, which @ ("all" | "missing"))) = text.split_once('@') else {
-            let found = lookup::backup(&self.0, text, on).await?;
+            if let (source, selector @ Selector::Id(_)) = Selector::parse(text)? {
+                let unreadable = lookup::catalogue(&self.0, source, on).await?.unreadable;
+                if let Some((key, id)) = unreadable.into_iter().find(|(_, id)| selector.matches(*id, 0)) {
+                    return Ok((key, BackupWork::Delete { backups: vec![id] }));
+                }
+            }
+            let found = lookup::backup(&self.0, text, on).await?.whole(text)?;
             let id = found.backup.id;
             return if found.backup.pinned {
                 Err(pinned(id))
             } else {
-                Ok((found.repository.key.clone(), vec![id]))
+                Ok((found.repository.key.clone(), BackupWork::Delete { backups: vec![id] }))
             };
         };
         let repository = match &lookup::repositories(&self.0, source, on).await?[..] {
@@ -151,14 +157,25 @@ impl BackupApi {
         let listing = self.0.list(&repository.key).await?;
         let mut ids = lookup::expected(&self.0.context.consensus.local(), &repository);
         ids.retain(|id| listing.backups.iter().all(|it| it.id != *id) && !listing.unreadable.contains(id));
+        if which == "missing" {
+            let can_forget = self.0.context.consensus.local().has_feature(Feature::CompleteRestores);
+            return Ok((
+                repository.key,
+                if can_forget {
+                    BackupWork::Forget { backups: ids }
+                } else {
+                    BackupWork::Delete { backups: ids }
+                },
+            ));
+        }
         ids.extend(listing.unreadable);
-        for backup in listing.backups.iter().filter(|_| which == "all") {
+        for backup in &listing.backups {
             if backup.pinned {
                 return Err(pinned(backup.id));
             }
             ids.push(backup.id);
         }
-        Ok((repository.key, ids))
+        Ok((repository.key, BackupWork::Delete { backups: ids }))
     }
 }
 
@@ -201,17 +218,38 @@ impl BackupService for BackupApi {
     async fn list(&self, request: Request<v1::ListBackupsRequest>) -> Answer<v1::ListBackupsResponse> {
         require_user(&request)?;
         let request = request.into_inner();
-        let Catalogue { backups, problems } =
+        let Catalogue { backups, problems, .. } =
             lookup::catalogue(&self.0, &request.source, &request.target).await?;
         let state = self.0.context.consensus.local();
         let backups = backups.into_iter().map(|found| messages::backup(&state, found)).collect();
         pagination::answer(&request, v1::ListBackupsResponse { backups, problems, ..Default::default() })
     }
 
+    async fn list_unprotected(
+        &self,
+        request: Request<v1::ListUnprotectedRequest>,
+    ) -> Answer<v1::ListUnprotectedResponse> {
+        require_user(&request)?;
+        let state = self.0.context.fresh().await;
+        let objects =
+            state.user_sources().filter_map(|source| messages::unprotected(&state, source)).collect();
+        pagination::answer(
+            request.get_ref(),
+            v1::ListUnprotectedResponse { revision: state.revision, objects, ..Default::default() },
+        )
+    }
+
     async fn show(&self, request: Request<v1::BackupRef>) -> Answer<v1::Backup> {
         require_user(&request)?;
         let found = lookup::backup(&self.0, &request.get_ref().backup, &request.get_ref().target).await?;
-        let networks = found.manifest(&self.0).await?.settings.networks().cloned().collect();
+        let networks = found
+            .manifest(&self.0)
+            .await?
+            .settings
+            .networks()
+            .filter(|_| found.disk.is_none())
+            .cloned()
+            .collect();
         Ok(Response::new(v1::Backup {
             networks,
             ..messages::backup(&self.0.context.consensus.local(), found)
@@ -222,8 +260,12 @@ impl BackupService for BackupApi {
         let (principal, mut request) = (require_user(&request)?, request.into_inner());
         let found = lookup::backup(&self.0, &request.backup, &request.target).await?;
         let manifest = found.manifest(&self.0).await?;
+        if let Some(disk) = &found.disk {
+            request.disk.clone_from(&disk.folder);
+        }
         if request.name.is_empty() {
-            request.name = restore::default_name(&found, &manifest, &request)?;
+            request.name =
+                restore::default_name(&self.0.context.consensus.local(), &found, &manifest, &request)?;
         }
         if let Some(task) = self.begun(request.meta.as_ref()).await? {
             return Ok(Response::new(v1::RestoreBackupResponse {
@@ -232,7 +274,7 @@ impl BackupService for BackupApi {
                 notes: Vec::new(),
             }));
         }
-        let (options, notes) = restore::plan(&self.0.context.consensus.local(), &manifest, &request)?;
+        let (options, notes) = restore::plan(&self.0.context.consensus.local(), &found, &manifest, &request)?;
         if let Some(spec) = manifest.settings.spec.as_ref().filter(|_| options.folder.is_none()) {
             poold_host::images::guest::ensure(&self.0.context, spec).await?;
         }
@@ -253,7 +295,8 @@ impl BackupService for BackupApi {
 
     async fn test(&self, request: Request<v1::BackupRef>) -> Answer<v1::Task> {
         let (principal, request) = (require_user(&request)?, request.into_inner());
-        let found = lookup::backup(&self.0, &request.backup, &request.target).await?;
+        let found =
+            lookup::backup(&self.0, &request.backup, &request.target).await?.whole(&request.backup)?;
         let work = BackupWork::Test { backup: Some(found.backup.id) };
         self.start(&principal, request.meta, &found.repository.key, work).await.map(Response::new)
     }
@@ -275,10 +318,8 @@ impl BackupService for BackupApi {
         let (principal, request) = (require_user(&request)?, request.into_inner());
         let mut task = self.begun(request.meta.as_ref()).await?;
         if task.is_none() {
-            let (repository, backups) = self.to_delete(&request.backup, &request.target).await?;
-            task = Some(
-                self.start(&principal, request.meta, &repository, BackupWork::Delete { backups }).await?,
-            );
+            let (repository, work) = self.to_delete(&request.backup, &request.target).await?;
+            task = Some(self.start(&principal, request.meta, &repository, work).await?);
         }
         Ok(Response::new(v1::BackupTasks { tasks: task.into_iter().collect(), skipped: Vec::new() }))
     }
@@ -300,11 +341,14 @@ impl BackupService for BackupApi {
         require_user(&request)?;
         let v1::BackupFilesRequest { backup, target, path, file_system, get } = request.into_inner();
         let object = format!("backup {backup}");
-        let lookup::Found { repository, backup, .. } = lookup::backup(&self.0, &backup, &target).await?;
+        let chosen = lookup::backup(&self.0, &backup, &target).await?;
+        let follows_mounts = chosen.disk.is_none() && file_system.is_empty() && !path.is_empty();
+        let mounts = if follows_mounts { chosen.manifest(&self.0).await?.mounts() } else { Vec::new() };
+        let lookup::Found { repository, backup, disk, .. } = chosen;
         let state = self.0.context.consensus.local();
         let target = found(state.backup_target(repository.key.target))?;
         let host = self.0.hosts_for(target).first().copied().unwrap_or(self.0.context.host);
-        let query = FileQuery { path, file_system, get };
+        let query = FileQuery { path, file_system, get, disk: disk.map(|disk| disk.folder), mounts };
         let request =
             protocol::Request::Files { repository: repository.key.path.clone(), backup: backup.id, query };
         let events = self.0.events(host, &descriptor(&state, target), &request).await?;

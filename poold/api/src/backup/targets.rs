@@ -9,7 +9,8 @@ use backup_protocol::{self as protocol, Location, Owner, Reply, S3Credentials, S
 use pool_state::{
     PoolState,
     command::{BackupCommand, NewTarget},
-    state::{BackupSource, BackupTarget},
+    recovery::JUMP,
+    state::{BackupSource, BackupTarget, ORIGINAL_POOL},
 };
 use poold_core::{
     auth::{Principal, require_user},
@@ -18,6 +19,7 @@ use poold_core::{
 };
 use poold_host::backup::{Targets, descriptor, unexpected_reply};
 use proto::{
+    Feature,
     backup::is_valid_key,
     v1::{self, backup_target_service_server::BackupTargetService},
 };
@@ -38,27 +40,37 @@ fn credentials(message: v1::S3Credentials) -> S3Credentials {
     S3Credentials { access_key_id, secret_access_key: SecretText(secret_access_key), region, ca_pem }
 }
 
+fn invalid(target: &str, cause: &str, remedy: &str) -> Status {
+    detailed(Code::InvalidArgument, "BAD_BACKUP_TARGET", &format!("backup target {target}"), remedy, cause)
+}
+
+fn location(
+    target: &str,
+    path: String,
+    url: String,
+    credentials: Option<S3Credentials>,
+) -> Result<Location, Status> {
+    match (path.is_empty(), url.is_empty(), credentials) {
+        (false, true, None) => Ok(Location::Folder { path }),
+        (true, false, Some(_)) if url.contains('@') => {
+            Err(invalid(target, "the URL has a user name or password", "give them as credentials"))
+        }
+        (true, false, Some(credentials)) => Ok(Location::S3 { url, credentials }),
+        _ => Err(invalid(
+            target,
+            "its location is unclear",
+            "name either a folder, or an S3 URL with credentials",
+        )),
+    }
+}
+
 /// Checks a request before anything is written to its target. The ID and the owner are not known yet.
 fn new_target(state: &PoolState, request: &v1::AddBackupTargetRequest) -> Result<NewTarget, Status> {
     let v1::AddBackupTargetRequest { name, folder, s3_url, key, bytes_per_s_max, .. } = request.clone();
-    let invalid = |cause: &str, remedy: &str| {
-        detailed(Code::InvalidArgument, "BAD_BACKUP_TARGET", &format!("backup target {name}"), remedy, cause)
-    };
-    let location = match (folder.is_empty(), s3_url.is_empty(), request.credentials.clone()) {
-        (false, true, None) => Location::Folder { path: folder },
-        (true, false, Some(_)) if s3_url.contains('@') => {
-            return Err(invalid("the URL has a user name or password", "give them as credentials"));
-        }
-        (true, false, Some(given)) => Location::S3 { url: s3_url, credentials: credentials(given) },
-        _ => {
-            return Err(invalid(
-                "its location is unclear",
-                "name either a folder, or an S3 URL with credentials",
-            ));
-        }
-    };
+    let location = location(&name, folder, s3_url, request.credentials.clone().map(credentials))?;
     if !is_valid_key(&key) {
         return Err(invalid(
+            &name,
             "the key is not 64 hexadecimal digits",
             "use the file that was written with the target",
         ));
@@ -89,12 +101,25 @@ impl BackupTargetApi {
             host => vec![found(state.resolve_host(host)).map_err(refused)?.id],
         };
         let pool = Owner { id: state.settings.pool_id.clone(), name: state.settings.name.clone() };
-        let target = Target { location: new.location.clone(), key: new.key.clone(), id: None, pool };
+        let target = Target {
+            location: new.location.clone(),
+            key: new.key.clone(),
+            id: None,
+            pool,
+            bytes_per_s_max: 0,
+        };
         let first = if request.create { protocol::Request::Create } else { protocol::Request::Probe };
         match self.0.ask_any(&hosts, &target, &first).await {
             Ok(Reply::Target { id, owner }) => Ok(NewTarget {
                 uuid: id,
-                foreign_owner: (owner.id != target.pool.id).then_some(owner.name),
+                foreign_owner: if !request.create
+                    && state.revision >= JUMP
+                    && owner.id.starts_with(&target.pool.id)
+                {
+                    Some(ORIGINAL_POOL.to_owned())
+                } else {
+                    (owner.id != target.pool.id).then_some(owner.name)
+                },
                 ..new
             }),
             Ok(_) => Err(unexpected_reply()),
@@ -183,22 +208,39 @@ impl BackupTargetService for BackupTargetApi {
     }
 
     async fn set(&self, request: Request<v1::SetBackupTargetRequest>) -> Answer {
-        let (principal, request) = (require_user(&request)?, request.into_inner());
+        let (principal, (headers, _, request)) = (require_user(&request)?, request.into_parts());
         let state = self.0.context.read().await?;
         let target = found(state.resolve_backup_target(&request.target))?.id;
         let (bytes_per_s_max, credentials) = (request.bytes_per_s_max, request.credentials.map(credentials));
-        let has_credentials = credentials.is_some();
-        let command = BackupCommand::SetTarget { target, bytes_per_s_max, credentials };
+        let moves = !(request.folder.is_empty() && request.s3_url.is_empty());
+        let needs_probe = moves || credentials.is_some();
+        let command = match (moves, bytes_per_s_max) {
+            (false, _) => BackupCommand::SetTarget { target, bytes_per_s_max, credentials },
+            (true, Some(_)) => {
+                return Err(invalid(
+                    &request.target,
+                    "a move changes nothing else",
+                    "set the bandwidth separately",
+                ));
+            }
+            (true, None) => {
+                check_pool_state_access(&state, &principal, &headers)?;
+                BackupCommand::MoveTarget {
+                    target,
+                    location: location(&request.target, request.folder, request.s3_url, credentials)?,
+                }
+            }
+        };
         let (draft, _) = found(state.rehearse(command.clone().into(), pool_ms()))?;
         let changed = found(draft.backup_target(target))?;
-        if has_credentials {
-            // Wrong credentials must not replace working ones.
+        if needs_probe {
+            // A wrong location or wrong credentials must not replace working ones.
             self.0
                 .ask_any(&self.0.hosts_for(changed), &descriptor(&draft, changed), &protocol::Request::Probe)
                 .await?;
         }
         self.0.context.change(&principal, request.meta, command.into()).await?;
-        if has_credentials {
+        if needs_probe {
             self.inspect(changed).await
         } else {
             Ok(Response::new(messages::target(&draft, changed)))
@@ -214,12 +256,24 @@ impl BackupTargetService for BackupTargetApi {
 
     async fn take_over(&self, request: Request<v1::BackupTargetRef>) -> Answer {
         let (principal, (headers, _, request)) = (require_user(&request)?, request.into_parts());
-        let target = found(self.0.context.read().await?.resolve_backup_target(&request.target))?.id;
-        self.0.ask(target, &protocol::Request::TakeOver).await?;
+        let state = self.0.context.read().await?;
+        let present = found(state.resolve_backup_target(&request.target))?;
+        if views::answered(&state, request.meta.as_ref()).is_some() {
+            return self.begin_use(&principal, &headers, &state, present).await;
+        }
+        // The original of a recovered pool has the same ID, and must notice the take-over too.
+        let is_new_claim = present.foreign_owner.is_some()
+            && state.revision >= JUMP
+            && state.has_feature(Feature::CompleteRestores);
+        let (target, claim) = (present.id, is_new_claim.then_some(state.revision));
+        let command = BackupCommand::TakeOverTarget { target, claim };
+        let (draft, _) = found(state.rehearse(command.clone().into(), pool_ms()))?;
+        let owned = descriptor(&draft, found(draft.backup_target(target))?);
+        self.0.ask_any(&self.0.hosts_for(present), &owned, &protocol::Request::TakeOver).await?;
         // Learn what the previous owner has added and deleted, or its expired backups would count as missing.
         // `begin_use` reports a failure.
         let _ = self.0.scan(target).await;
-        let command = BackupCommand::TakeOverTarget { target };
+
         let (_, state) = self.0.context.change(&principal, request.meta, command.into()).await?;
         self.begin_use(&principal, &headers, &state, found(state.backup_target(target))?).await
     }

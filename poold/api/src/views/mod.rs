@@ -98,6 +98,7 @@ pub fn vm(state: &PoolState, vm: &Vm) -> v1::Vm {
         notes: Vec::new(),
         name: vm.name.clone(),
         labels: vm.metadata.labels.clone(),
+        replaced: vm.is_replaced(),
         description: vm.metadata.description.clone(),
         protected: vm.metadata.protected,
         state: state.vm_state(vm).as_str().to_owned(),
@@ -214,6 +215,8 @@ pub fn volume(state: &PoolState, volume: &Volume) -> v1::Volume {
         id: volume.id.0,
         name: volume.name.clone(),
         labels: volume.metadata.labels.clone(),
+        replaced: volume.is_replaced(),
+        serial: volume.serial().to_owned(),
         description: volume.metadata.description.clone(),
         protected: volume.metadata.protected,
         size_bytes: volume.size.0,
@@ -505,7 +508,6 @@ pub fn waiting_task(state: &PoolState, task: &Task, obstacle: Option<String>) ->
     };
     v1::Task {
         id: task.id.0,
-        notes: Vec::new(),
         kind: task.kind.as_str().to_owned(),
         state: task.state.as_str().to_owned(),
         phase,
@@ -515,6 +517,7 @@ pub fn waiting_task(state: &PoolState, task: &Task, obstacle: Option<String>) ->
         ended_ms: task.ended_ms.unwrap_or(0),
         principal: task.principal.clone(),
         request_id: task.request_id.clone(),
+        notes: task.notes.clone(),
         deadline_ms: task.deadline_ms,
         executor: task.executor.map(|host| state.host_name(host)).unwrap_or_default(),
         progress: None,

@@ -259,7 +259,17 @@ impl RecoverySource {
             newcomer,
             stores: &self.stores,
         };
-        let (state, losses) = recover(&self.state, &recovery)?;
+        let (mut state, mut losses) = recover(&self.state, &recovery)?;
+        let is_from_backup = newcomer.is_some() || self.newest.is_some() || self.unreadable.is_some();
+        if is_from_backup {
+            losses.differences.operations.extend(state.disown_backup_targets().into_iter().map(|name| {
+                let advice = format!(
+                    "read-only; unless this is a rehearsal, run `poolctl backup target take-over {name}`. \
+                     `poolctl backup restore --all` restores what is lost"
+                );
+                (format!("backup target {name}"), advice)
+            }));
+        }
         // If the recovery adds a new machine to the pool, that host leads it. It is the member with the highest host
         // ID.
         let joined = newcomer.and_then(|_| state.members().map(|host| host.id).max());

@@ -4,7 +4,7 @@ use super::job::Job;
 use backup_protocol::BackupId;
 use pool_state::{
     command::BackupCommand,
-    state::{Desired, RestoreOptions},
+    state::{ContainerPhase, ContainerStatus, Desired, RestoreOptions},
 };
 use proto::{HostId, VmId, v1::AgentVmRequest};
 use std::time::Duration;
@@ -30,7 +30,7 @@ impl Job<'_> {
         self.restore(backup, &options).await?;
         let booted = timeout(BOOT_TIMEOUT, self.wait_for_boot()).await.unwrap_or_else(|_| {
             let minutes = BOOT_TIMEOUT.as_secs() / 60;
-            Err(format!("showed neither a guest agent nor a login prompt on its serial console within {minutes} minutes"))
+            Err(format!("is unconfirmed: it showed neither a guest agent nor a login prompt on its serial console within {minutes} minutes"))
         });
         booted.map_err(|cause| {
             Status::failed_precondition(format!(
@@ -45,8 +45,18 @@ impl Job<'_> {
             let state = self.state();
             let vm = state.backup_jobs.get(&self.record.task).and_then(|job| state.vms.get(&job.test_vm?));
             let vm = vm.ok_or("was deleted")?;
+            // A container's agent comes from the pool, so only the start of its command says anything about the backup.
+            let status = vm.spec.container.as_ref().map(|_| &vm.container.status);
+            if let Some(problem) = status.and_then(ContainerStatus::start_failure) {
+                return Err(format!("did not start ({problem})"));
+            }
+            if status.is_some_and(|it| it.mounted && it.phase != ContainerPhase::Starting) {
+                return Ok(());
+            }
             match vm.placement {
-                Some(host) if self.has_booted(host, vm.id).await == Some(true) => return Ok(()),
+                Some(host) if status.is_none() && self.has_booted(host, vm.id).await == Some(true) => {
+                    return Ok(());
+                }
                 None if vm.desired == Desired::Stopped || vm.problem.is_some() => {
                     return Err(format!(
                         "stopped ({})",

@@ -1,9 +1,10 @@
 //! Decides why each backup of a repository is kept. A plan's retention applies only to the backups that it took.
 
 use crate::retention;
-use backup_protocol::Listed;
+use backup_protocol::{BackupId, Listed};
 use pool_state::{
     PoolState,
+    recovery::JUMP,
     state::{BackupRepository, Retention},
 };
 use std::collections::BTreeMap;
@@ -29,6 +30,8 @@ pub fn reasons(
     let mut kept = vec![Vec::new(); backups.len()];
     for (position, backup) in backups.iter().enumerate() {
         kept[position].extend(backup.pinned.then_some("pinned"));
+        let is_read = state.backup_jobs.values().any(|job| job.needs(&repository.key, backup.id));
+        kept[position].extend(is_read.then_some("in use"));
         // A damaged backup must not take the place of an intact one. It stays until an admin deletes it.
         if repository.damaged.contains(&backup.id) {
             kept[position].push("damaged");
@@ -43,8 +46,21 @@ pub fn reasons(
             _ if repository.source.is_none() => always("orphaned"),
             _ if name.is_empty() => always("manual"),
             _ if name == pool_state_plan(state) => retention::reasons(&times, &POOL_STATE_RETENTION, "UTC"),
-            Some(plan) if plan.target == Some(repository.key.target) => {
-                retention::reasons(&times, &plan.keep, &plan.timezone)
+            Some(plan) if plan.targets().any(|target| target == repository.key.target) => {
+                let keep = plan
+                    .copy
+                    .filter(|copy| copy.target == repository.key.target)
+                    .map_or(plan.keep, |copy| copy.keep);
+                let mut reasons = retention::reasons(&times, &keep, &plan.timezone);
+                // A recovered plan may have an outdated retention, which must not delete what a later one has kept.
+                let claim = state.backup_targets.get(&repository.key.target).and_then(|target| target.claim);
+                if let Some(claim) =
+                    claim.filter(|claim| claim.revision.saturating_sub(plan.changed_index) >= JUMP)
+                {
+                    let earlier = reasons.iter_mut().zip(&times).filter(|(_, ms)| **ms <= claim.taken_ms);
+                    earlier.for_each(|(reasons, _)| reasons.push("before recovery"));
+                }
+                reasons
             }
             _ => always("no plan"),
         };
@@ -53,4 +69,17 @@ pub fn reasons(
         }
     }
     kept
+}
+
+/// Returns the backups of a plan that nothing keeps.
+pub(super) fn expired(
+    state: &PoolState,
+    repository: &BackupRepository,
+    backups: &[Listed],
+    plan: &str,
+) -> Vec<BackupId> {
+    let all = backups.iter().zip(reasons(state, repository, backups));
+    all.filter(|(backup, reasons)| reasons.is_empty() && backup.description.plan == plan)
+        .map(|(backup, _)| backup.id)
+        .collect()
 }

@@ -5,15 +5,19 @@ use super::{
     runner::Runner,
     source::Source,
 };
-use backup_protocol::{Answer, BackupId, Event, Listing, Reply, Request, Verified};
+use backup_protocol::{
+    Answer, BackupContent, BackupId, DISK_PREFIX, Description, Event, Listing, Reply, Request, Target,
+    Verified,
+};
 use futures::TryStreamExt as _;
 use pool_state::{
     PoolState,
     command::BackupCommand,
-    state::{BackupJob, BackupWork, JobOrigin},
+    state::{BackupJob, BackupWork, JobOrigin, RepositoryKey},
 };
 use poold_core::{clock::milliseconds, progress::Progress, status::found};
-use std::{convert::Infallible, sync::Arc, time::Duration};
+use proto::Feature;
+use std::{collections::BTreeSet, convert::Infallible, sync::Arc, time::Duration};
 use tokio::sync::mpsc;
 use tonic::Status;
 
@@ -22,6 +26,9 @@ use tonic::Status;
 const PRUNE_GRACE: Duration = Duration::from_secs(3600);
 /// Number of questions that the process may ask ahead of their answers.
 const QUESTIONS_MAX: usize = 64;
+
+/// Size of a repository's index in the pool state: about a hundred volumes. Beyond it, lookups read the repository.
+const VOLUME_INDEX_BYTES_MAX: usize = 4096;
 
 /// A running attempt.
 pub(super) struct Job<'a> {
@@ -35,10 +42,33 @@ pub(super) fn listed_ids(listing: &Listing) -> Vec<BackupId> {
     listing.backups.iter().map(|backup| backup.id).chain(listing.unreadable.iter().copied()).collect()
 }
 
+/// Returns the command that updates the pool's index of the volumes in a VM's repository, unless that is up to date.
+pub(super) fn volume_report(
+    state: &PoolState,
+    key: &RepositoryKey,
+    listing: &Listing,
+    new: Option<&Description>,
+) -> Option<BackupCommand> {
+    let known = state.backup_repositories.get(key).filter(|it| it.content == BackupContent::Vm)?;
+    let parts = listing.backups.iter().map(|it| &it.description).chain(new).flat_map(|it| &it.parts);
+    let disks = parts.filter(|part| part.folder.starts_with(DISK_PREFIX));
+    let mut volumes: BTreeSet<String> =
+        disks.flat_map(|disk| [disk.name.clone(), disk.identity.clone()]).collect();
+    // A backup that is absent or unreadable now may still be the newest of one of its volumes.
+    if !known.backups.iter().all(|id| listing.backups.iter().any(|it| it.id == *id)) {
+        volumes.extend(known.volumes.clone()?);
+    }
+    let volumes =
+        Some(volumes).filter(|it| it.iter().map(String::len).sum::<usize>() <= VOLUME_INDEX_BYTES_MAX);
+    (state.has_feature(Feature::CompleteRestores) && known.volumes != volumes)
+        .then(|| BackupCommand::ReportVolumes { repository: key.clone(), volumes })
+}
+
 impl<'a> Job<'a> {
     pub(super) async fn start(runner: &'a Runner, record: &'a BackupJob) -> Result<Self, Status> {
         let state = runner.context().consensus.local();
         let target = descriptor(&state, found(state.backup_target(record.repository.target))?);
+        let target = Target { bytes_per_s_max: state.backup_rate(record.repository.target), ..target };
         Ok(Self { runner, record, process: Process::start(runner.context(), &target, STALL_TIMEOUT).await? })
     }
 
@@ -47,6 +77,8 @@ impl<'a> Job<'a> {
         match &self.record.work {
             BackupWork::Save { plan, read_all, .. } => self.save(*plan, *read_all).await,
             BackupWork::Delete { backups } => self.delete(backups.clone()).await,
+            BackupWork::Forget { .. } => self.report_deleted().await,
+            BackupWork::Copy { plan, from } => self.copy(*plan, from).await,
             BackupWork::Prune => self.prune().await,
             BackupWork::Verify { slice, slices } => self.verify(*slice, *slices).await,
             BackupWork::Restore { backup, options } => self.restore(*backup, options).await,
@@ -75,6 +107,30 @@ impl<'a> Job<'a> {
 
     pub(super) async fn delete(&mut self, backups: Vec<BackupId>) -> Result<(), Status> {
         self.call(Request::Forget { repository: self.repository(), backups }, &[]).await?;
+        self.report_deleted().await
+    }
+
+    /// Deletes the backups that the pool has let expire in answer to this attempt's report.
+    pub(super) async fn delete_expired(&mut self) -> Result<(), Status> {
+        match self.state().backup_jobs.get(&self.record.task).map(|job| &job.work) {
+            Some(BackupWork::Delete { backups }) => self.delete(backups.clone()).await,
+            _ => Ok(()),
+        }
+    }
+
+    /// Tells the pool which volumes the repository has, before `new` is added to it.
+    pub(super) async fn report_volumes(
+        &self,
+        listing: &Listing,
+        new: Option<&Description>,
+    ) -> Result<(), Status> {
+        match volume_report(&self.state(), &self.record.repository, listing, new) {
+            Some(report) => self.report(report).await,
+            None => Ok(()),
+        }
+    }
+
+    async fn report_deleted(&mut self) -> Result<(), Status> {
         let last_ms = self.list().await?.backups.first().map_or(0, |newest| newest.description.created_ms);
         self.report(BackupCommand::Deleted { attempt: self.record.current(), last_ms }).await
     }
@@ -104,7 +160,9 @@ impl<'a> Job<'a> {
         else {
             return Err(unexpected_reply());
         };
-        let (attempt, listed) = (self.record.current(), listed_ids(&self.list().await?));
+        let listing = self.list().await?;
+        self.report_volumes(&listing, None).await?;
+        let (attempt, listed) = (self.record.current(), listed_ids(&listing));
         self.report(BackupCommand::Verified { attempt, listed, damaged, problem, stored_bytes }).await
     }
 

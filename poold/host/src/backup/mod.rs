@@ -3,6 +3,7 @@
 //! ```text
 //!  state ─▶ attempts ─▶ job ─┬─ save ◀── source ◀── the volume's owner, on any host
 //!                            ├─ restore ──▶ new volumes ──▶ one entry creates the VM ──▶ boot_test
+//!                            ├─ copy ◀── reader, on the first target
 //!                            └─ delete, prune, verify
 //!                        process: `poold-backup`, the only program that touches a target
 //! ```
@@ -10,10 +11,12 @@
 
 mod attempts;
 mod boot_test;
+mod copy;
 pub mod expiry;
 mod job;
 mod monitor;
 mod process;
+mod reader;
 mod restore;
 mod runner;
 mod save;

@@ -1,6 +1,7 @@
 //! Keeps the pool state informed of its targets: which hosts reach them, who owns them, and their repositories.
 
 use super::{
+    job::volume_report,
     process::{descriptor, unexpected_reply},
     targets::Targets,
 };
@@ -102,7 +103,19 @@ impl Targets {
     }
 
     async fn record(&self, key: RepositoryKey) -> Result<(), Status> {
-        let Listing { backups, .. } = self.list(&key).await?;
+        let listing = self.list(&key).await?;
+        self.record_backups(key.clone(), &listing).await?;
+        if let Some(report) = volume_report(&self.context.consensus.local(), &key, &listing, None) {
+            self.context.change(&Principal::Host(self.context.host), None, report.into()).await?;
+        }
+        Ok(())
+    }
+
+    async fn record_backups(
+        &self,
+        key: RepositoryKey,
+        Listing { backups, .. }: &Listing,
+    ) -> Result<(), Status> {
         let Some(newest) = backups.first().map(|newest| &newest.description) else { return Ok(()) };
         let ids: Vec<_> = backups.iter().map(|backup| backup.id).collect();
         let state = self.context.consensus.local();

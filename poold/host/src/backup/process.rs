@@ -22,6 +22,9 @@ pub(super) const STALL_TIMEOUT: Duration = Duration::from_secs(15 * 60);
 /// Reason code of a request that would write to another pool's target.
 pub(super) const NOT_OWNER: &str = "BACKUP_TARGET_NOT_OWNED";
 
+/// Reason code of a request that may succeed later.
+pub(super) const UNAVAILABLE: &str = "BACKUP_TARGET_UNAVAILABLE";
+
 /// A backup process, which is killed when this is dropped.
 pub(super) struct Process {
     pub(super) input: Input,
@@ -43,8 +46,20 @@ pub(super) struct Events {
 /// Returns what a backup process needs to know of a target.
 #[must_use]
 pub fn descriptor(state: &PoolState, target: &BackupTarget) -> Target {
-    let pool = Owner { id: state.settings.pool_id.clone(), name: state.settings.name.clone() };
-    Target { location: target.location.clone(), key: target.key.clone(), id: Some(target.uuid.clone()), pool }
+    let id = match (&target.foreign_owner, target.claim) {
+        // A recovered pool has the ID of its original, but must not even repair that one's repositories.
+        (Some(_), _) => String::new(),
+        (None, Some(claim)) => format!("{}/{}", state.settings.pool_id, claim.revision),
+        (None, None) => state.settings.pool_id.clone(),
+    };
+    let pool = Owner { id, name: state.settings.name.clone() };
+    Target {
+        location: target.location.clone(),
+        key: target.key.clone(),
+        id: Some(target.uuid.clone()),
+        pool,
+        bytes_per_s_max: 0,
+    }
 }
 
 /// Returns the error for a message that does not belong to the request.
@@ -147,7 +162,7 @@ impl Events {
             ),
         };
         let (code, reason) = match kind {
-            FailureKind::Unavailable => (Code::Aborted, "BACKUP_TARGET_UNAVAILABLE"),
+            FailureKind::Unavailable => (Code::Aborted, UNAVAILABLE),
             FailureKind::NotOwner => (Code::FailedPrecondition, NOT_OWNER),
             FailureKind::NotFound => (Code::NotFound, "BACKUP_NOT_FOUND"),
             FailureKind::Damaged => (Code::DataLoss, "BACKUP_DAMAGED"),

@@ -3,34 +3,43 @@
 
 use super::{
     job::Job,
-    process::unexpected_reply,
+    reader::BackupReader,
     settings::{FIRMWARE_FOLDER, Manifest, SavedImage},
 };
 use crate::{
     images::{guest, push},
     transfers::{CHUNK_QUEUE_LEN, forward_and_write},
 };
-use backup_protocol::{BackupId, Event, Part, Request};
+use backup_protocol::{BackupId, Part, ReadOptions, Request};
 use pool_state::{
     Outcome,
-    command::{BackupCommand, ImageCommand, ImportedDisk, RestoredVm, VolumeCommand},
-    state::{RestoreOptions, VolumeLimits},
+    command::{BackupCommand, ImageCommand, ImportedDisk, RestoreDetails, RestoredVm, VolumeCommand},
+    limits::RESTORE_OUTAGE_MS_MAX,
+    state::{RestoreOptions, VolumeLimits, template_volume_name},
 };
 use poold_core::{progress::Progress, status::unexpected, transfer_sessions::TransferGuard};
 use proto::{
-    ByteCount, TaskId, VolumeId,
+    ByteCount, Feature, TaskId, VolumeId,
     limits::{CHUNK_BYTES, is_valid_name},
     names::disk_name,
     v1::VolumePiece,
 };
-use std::collections::BTreeSet;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
+/// Limits of the list of a volume's damaged ranges, which the pool state stores.
+const RANGES_PER_NOTE: usize = 8;
+const NOTES_MAX: usize = 8;
+
 struct Restore<'r, 'j> {
     job: &'r mut Job<'j>,
-    backup: BackupId,
+    reader: BackupReader,
+    details: RestoreDetails,
     manifest: &'r Manifest,
     options: &'r RestoreOptions,
     progress: Progress,
@@ -47,14 +56,33 @@ impl Job<'_> {
     }
 
     pub(super) async fn restore(&mut self, backup: BackupId, options: &RestoreOptions) -> Result<(), Status> {
-        let (runner, manifest) = (self.runner, &self.manifest(backup).await?);
+        let runner = self.runner;
+        let mut reader = BackupReader::new(
+            runner.context(),
+            &self.record.repository,
+            backup,
+            Duration::from_millis(RESTORE_OUTAGE_MS_MAX),
+        );
+        let manifest = &Manifest::parse(reader.manifest().await?)?;
+        let (state, Manifest { description, settings }) = (self.state(), manifest);
+        let plan = state
+            .backup_plans
+            .values()
+            .find(|plan| plan.name == description.plan && settings.volumes.is_empty());
+        let details = RestoreDetails {
+            unclean: description.not_frozen.is_some(),
+            plan: plan.map(|plan| plan.id),
+            template: settings.template.clone(),
+            ..RestoreDetails::default()
+        };
         let disks =
             manifest.disks().filter(|disk| options.folder.as_ref().is_none_or(|only| disk.folder == *only));
         let total_bytes = disks.map(|disk| disk.size_bytes).fold(0, u64::saturating_add);
         let progress = runner.context().progress.begin(self.record.task, total_bytes);
         let mut restore = Restore {
             job: self,
-            backup,
+            reader,
+            details,
             manifest,
             options,
             progress,
@@ -79,7 +107,15 @@ impl Restore<'_, '_> {
         let mut disks = Vec::new();
         for (position, part) in manifest.disks().enumerate().collect::<Vec<_>>() {
             let name = match &options.folder {
-                None => disk_name(&options.name, position, |name| self.is_taken(name)),
+                None if manifest.settings.template.is_some() => {
+                    template_volume_name(&options.name, self.job.state().revision)
+                }
+                None => self
+                    .original_name(part)
+                    .unwrap_or_else(|| disk_name(&options.name, position, |name| self.is_reserved(name))),
+                Some(only) if part.folder == *only && options.replace_volume.is_some() => {
+                    disk_name(&options.name, position, |name| self.is_taken(name))
+                }
                 Some(only) if part.folder == *only => options.name.clone(),
                 Some(_) => continue,
             };
@@ -95,7 +131,25 @@ impl Restore<'_, '_> {
             disks.push(disk);
         }
         let vm = if options.folder.is_none() { Some(Box::new(self.vm(&disks).await?)) } else { None };
-        self.job.report(BackupCommand::Restored { attempt: self.job.record.current(), disks, vm }).await
+        let details = Some(Box::new(self.details.clone()))
+            .filter(|_| self.job.state().has_feature(Feature::CompleteRestores));
+        self.job
+            .report(BackupCommand::Restored {
+                attempt: self.job.record.current(),
+                disks,
+                vm,
+                details: details.unwrap_or_default(),
+            })
+            .await
+    }
+
+    /// Returns a volume's own name if it gets that back and it is free. Using it at once keeps others from taking it.
+    fn original_name(&self, part: &Part) -> Option<String> {
+        Some(part.name.clone()).filter(|name| self.options.is_original && !self.is_taken(name))
+    }
+
+    fn is_reserved(&self, name: &str) -> bool {
+        self.is_taken(name) || self.options.is_original && self.manifest.disks().any(|disk| disk.name == name)
     }
 
     fn is_taken(&self, name: &str) -> bool {
@@ -152,7 +206,10 @@ impl Restore<'_, '_> {
         let runner = self.job.runner;
         let session = runner.context().transfer_sessions.begin();
         let (size, host, key) = (ByteCount(part.size_bytes), runner.context().host, session.key());
-        let import = VolumeCommand::ImportVolume { name, size, replicas: self.options.replicas, host, key };
+        let identity = self.manifest.identity(part, &self.job.repository());
+        let hosts = self.job.state().members().filter(|host| !host.is_witness()).count();
+        let replicas = self.options.replicas.or(identity.replicas.filter(|wanted| *wanted as usize <= hosts));
+        let import = VolumeCommand::ImportVolume { name, size, replicas, host, key };
         let outcome = runner.commit(import.into()).await?;
         let Outcome::Volume(volume) = outcome else { return Err(unexpected(outcome)) };
         self.pending.push((volume, session));
@@ -164,6 +221,12 @@ impl Restore<'_, '_> {
         )
         .await?;
         self.done_bytes += part.size_bytes;
+        self.details.volumes.push((volume, identity));
+        if !self.reader.lost.is_empty() {
+            // A container must not format a volume that is empty only because its data is lost.
+            self.written.insert(volume);
+            self.details.notes.extend(describe_loss(&part.name, &self.reader.lost));
+        }
         Ok(ImportedDisk { volume, key })
     }
 
@@ -174,8 +237,8 @@ impl Restore<'_, '_> {
         id: VolumeId,
         volume: mpsc::Sender<VolumePiece>,
     ) -> Result<(), Status> {
-        self.request(part).await;
-        while let Some((offset, piece)) = self.next_piece().await? {
+        self.reader.begin(part, ReadOptions { pieces: None, skip_damaged: self.options.skip_damaged });
+        while let Some((offset, piece)) = self.reader.next_piece().await? {
             for (offset, chunk) in (offset..).step_by(CHUNK_BYTES).zip(piece.chunks(CHUNK_BYTES)) {
                 for run in images::runs(chunk) {
                     self.written.insert(id);
@@ -201,14 +264,26 @@ impl Restore<'_, '_> {
             Status::aborted(format!("can't restore image {}: {error}", image.name))
         };
         let mut writer = runner.images.begin(part.size_bytes).await.map_err(|error| failed(&error))?;
-        self.request(part).await;
-        while let Some((_, piece)) = self.next_piece().await? {
+        self.reader.begin(part, ReadOptions::default());
+        while let Some((_, piece)) = self.reader.next_piece().await? {
             writer.write(&piece).await.map_err(|error| failed(&error))?;
         }
         let blake3 = writer.finish(Some(image.blake3)).await.map_err(|error| failed(&error))?;
         let (context, state, size) = (runner.context(), self.job.state(), ByteCount(part.size_bytes));
         let holders = push(&runner.images, &context.clients, &state, context.host, blake3).await;
         let holders = holders.map_err(|error| failed(&error))?;
+        // A recovered pool still lists the images that it has lost.
+        if let Some(lost) = state
+            .images
+            .values()
+            .filter(|it| (it.blake3, it.firmware) == (blake3, image.firmware))
+            .min_by_key(|it| it.name != image.name)
+        {
+            for host in holders {
+                runner.commit(ImageCommand::AddImageHolder { image: lost.id, host }.into()).await?;
+            }
+            return Ok(());
+        }
         let is_taken = state.images.values().any(|other| other.name == image.name && other.blake3 != blake3);
         let name = if is_taken {
             format!("{:.32}-{:.8}", image.name, blake3.to_string())
@@ -225,21 +300,26 @@ impl Restore<'_, '_> {
             _ => Ok(()),
         }
     }
+}
 
-    async fn request(&mut self, part: &Part) {
-        let (repository, folder) = (self.job.repository(), part.folder.clone());
-        self.job.process.input.send(&Request::Restore { repository, backup: self.backup, folder }).await;
-    }
-
-    /// Returns the offset and the data of the requested part's next piece, or `None` once the part is complete.
-    async fn next_piece(&mut self) -> Result<Option<(u64, Vec<u8>)>, Status> {
-        loop {
-            match self.job.process.events.next().await? {
-                (Event::Data { offset }, data) => return Ok(Some((offset, data))),
-                (Event::Done(_), _) => return Ok(None),
-                (Event::Progress { .. }, _) => {}
-                _ => return Err(unexpected_reply()),
-            }
-        }
-    }
+/// Lists the damaged ranges of a volume, which are given by their starts and ends, in notes of limited length.
+fn describe_loss(volume: &str, lost: &BTreeMap<u64, u64>) -> Vec<String> {
+    let ranges = Vec::from_iter(lost);
+    let runs = ranges
+        .chunk_by(|one, next| one.1 == next.0)
+        .map(|run| format!("{}-{}", run[0].0, run[run.len() - 1].1 - 1));
+    let (runs, bytes): (Vec<_>, _) =
+        (runs.collect(), ByteCount(lost.iter().map(|(start, end)| end - start).sum()));
+    tracing::warn!(volume, bytes = runs.join(", "), "a restore has skipped damaged data");
+    let mut notes = vec![format!("{bytes} of {volume} are damaged in the backup, and now read as zeros")];
+    notes.extend(
+        runs.chunks(RANGES_PER_NOTE)
+            .take(NOTES_MAX)
+            .map(|runs| format!("{volume} has lost bytes {}", runs.join(", "))),
+    );
+    notes.extend(
+        (runs.len() > RANGES_PER_NOTE * NOTES_MAX)
+            .then(|| format!("the log of the task's host lists all {} ranges", runs.len())),
+    );
+    notes
 }

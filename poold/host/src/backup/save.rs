@@ -14,10 +14,10 @@ use backup_protocol::{
 use pool_state::{
     PoolState,
     command::BackupCommand,
-    state::{BackupRepository, BackupWork, Capture},
+    state::{BackupRepository, BackupSource, Capture},
 };
 use poold_core::{clock::pool_ms, consensus::backup, status::found};
-use proto::BackupPlanId;
+use proto::{BackupPlanId, Feature};
 use std::sync::Arc;
 use tonic::Status;
 
@@ -30,6 +30,10 @@ impl Job<'_> {
         let repository = self.repository_in(&state)?;
         let base = repository.base.as_ref();
         let parent = base.and_then(|base| listing.backups.iter().find(|backup| backup.id == base.backup));
+        // A template's disks never change, so it needs no base.
+        let is_constant = repository.content == BackupContent::Template && self.record.trusts_target;
+        let (parent, read_all) =
+            if is_constant { (listing.backups.first(), false) } else { (parent, read_all) };
         let capture = self.record.capture.as_ref();
         let (settings, parts, plan) = match capture {
             _ if repository.content == BackupContent::Pool => {
@@ -61,8 +65,15 @@ impl Job<'_> {
             parts: sources.iter().map(|source| source.part.clone()).collect(),
         };
         let settings = serde_json::to_value(settings).map_err(|error| Status::internal(error.to_string()))?;
-        let backup =
-            Box::new(NewBackup { description, settings, pieces, parent: parent.map(|it| it.id), read_all });
+        self.report_volumes(&listing, Some(&description)).await?;
+        let backup = Box::new(NewBackup {
+            description,
+            settings,
+            pieces,
+            parent: parent.map(|it| it.id),
+            read_all,
+            trusts_packs: self.record.trusts_target,
+        });
         match self.call(Request::Save { repository: self.repository(), backup }, &sources).await? {
             Reply::Saved(saved) => self.finish(saved).await,
             _ => Err(unexpected_reply()),
@@ -79,11 +90,8 @@ impl Job<'_> {
             return Err(Status::aborted("the target has lost the backup that it has just stored"));
         }
         let state = self.state();
-        let reasons = expiry::reasons(&state, self.repository_in(&state)?, &listing.backups);
-        let unkept = listing.backups.iter().zip(reasons).filter(|(_, reasons)| reasons.is_empty());
-        let own =
-            unkept.filter(|(old, _)| old.id != backup.id && old.description.plan == backup.description.plan);
-        let expired = own.map(|(old, _)| old.id).collect();
+        let expired =
+            expiry::expired(&state, self.repository_in(&state)?, &listing.backups, &backup.description.plan);
         let (attempt, backup, listed) = (self.record.current(), backup.id, listed_ids(&listing));
         self.report(BackupCommand::Saved {
             attempt,
@@ -94,13 +102,10 @@ impl Job<'_> {
             unlisted_changes,
         })
         .await?;
-        match self.state().backup_jobs.get(&attempt.task).map(|job| &job.work) {
-            Some(BackupWork::Delete { backups }) => self.delete(backups.clone()).await,
-            _ => Ok(()),
-        }
+        self.delete_expired().await
     }
 
-    fn repository_in<'s>(&self, state: &'s PoolState) -> Result<&'s BackupRepository, Status> {
+    pub(super) fn repository_in<'s>(&self, state: &'s PoolState) -> Result<&'s BackupRepository, Status> {
         state
             .backup_repositories
             .get(&self.record.repository)
@@ -126,6 +131,10 @@ impl Job<'_> {
                 },
                 name: found(state.volume(disk.volume))?.name.clone(),
                 size_bytes: found(state.snapshot(disk.snapshot))?.size.0,
+                identity: match state.has_feature(Feature::CompleteRestores) {
+                    true => state.backup_path(BackupSource::Volume(disk.volume)),
+                    false => String::new(),
+                },
             };
             // Changes mean something only if the parent has the same volume in this folder.
             let since = base.and_then(|(base, parent)| {
@@ -138,7 +147,12 @@ impl Job<'_> {
             let changed = match since {
                 // If the changes can't be listed, everything is read.
                 Some((old, _)) => list(Some(old.snapshot)).await.ok().map(|changed| changed.pieces),
-                None => None,
+                None => parent
+                    .filter(|it| {
+                        it.description.content == BackupContent::Template
+                            && it.description.parts.contains(&part)
+                    })
+                    .map(|_| Vec::new()),
             };
             parts.push((
                 Source { part, content: Content::Snapshot(reader, disk.snapshot) },
@@ -152,7 +166,8 @@ impl Job<'_> {
         let failed = |error| Status::aborted(format!("can't read image {}: {error}", image.name));
         self.runner.images.verify(image.blake3).await.map_err(failed)?;
         let (file, size_bytes) = self.runner.images.read(image.blake3).await.map_err(failed)?;
-        let part = Part { folder: image.folder(), name: image.name.clone(), size_bytes };
+        let part =
+            Part { folder: image.folder(), name: image.name.clone(), size_bytes, identity: String::new() };
         // The folder is named after the content, which therefore never changes.
         Ok(dense(part, Content::File(Arc::new(file.into_std().await)), Some(Vec::new())))
     }
@@ -163,7 +178,12 @@ async fn pool_state(state: Arc<PoolState>) -> Result<(Source, PartPieces), Statu
     let encoded = tokio::task::spawn_blocking(move || backup::encode(&state)).await;
     let encoded = encoded.map_err(|panic| Status::internal(panic.to_string()))?;
     let bytes = encoded.map_err(|error| Status::internal(format!("can't encode the pool state: {error}")))?;
-    let part = Part { folder: STATE_FOLDER.to_owned(), name, size_bytes: bytes.len() as u64 };
+    let part = Part {
+        folder: STATE_FOLDER.to_owned(),
+        name,
+        size_bytes: bytes.len() as u64,
+        identity: String::new(),
+    };
     Ok(dense(part, Content::Memory(bytes.into()), None))
 }
 

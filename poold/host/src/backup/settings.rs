@@ -6,14 +6,14 @@ use super::process::unexpected_reply;
 use backup_protocol::{DISK_PREFIX, Description, Part, Reply};
 use pool_state::{
     PoolState,
-    command::RestoredVm,
+    command::{RestoredVm, SavedTemplate},
     state::{
         BackupSource, Capture, ContentHash, FirmwareSupport, LibtpmsRelease, Metadata, NicSpec,
-        RestoreOptions, VmSpec, VolumeLimits,
+        RestoreOptions, TemplateVersion, VmSpec, VolumeIdentity, VolumeLimits,
     },
 };
 use poold_core::status::{detailed, found};
-use proto::{ImageId, NetworkId};
+use proto::{Feature, ImageId, NetworkId};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use tonic::{Code, Status};
@@ -36,6 +36,11 @@ pub struct Settings {
     libtpms: Option<LibtpmsRelease>,
     /// The metadata of the VM or volume.
     pub metadata: Metadata,
+    /// The identity of each disk, then that of the firmware volume. Empty in backups of release 0.3.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(super) volumes: Vec<VolumeIdentity>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) template: Option<SavedTemplate>,
 }
 
 /// An image that the VM uses.
@@ -68,7 +73,9 @@ impl SavedImage {
     pub(super) fn in_pool(&self, state: &PoolState) -> Option<ImageId> {
         let same =
             state.images.values().filter(|it| (it.blake3, it.firmware) == (self.blake3, self.firmware));
-        same.min_by_key(|image| image.name != self.name).map(|image| image.id)
+        same.filter(|image| !image.holders.is_empty())
+            .min_by_key(|image| image.name != self.name)
+            .map(|image| image.id)
     }
 }
 
@@ -97,6 +104,46 @@ impl Manifest {
         self.description.parts.iter().filter(|part| part.folder.starts_with(DISK_PREFIX))
     }
 
+    /// Returns the identity of a volume in a backup of the repository at `path`. Release 0.3 stored its name and its ID.
+    #[must_use]
+    pub fn identity(&self, part: &Part, path: &str) -> VolumeIdentity {
+        let position = self.description.parts.iter().position(|other| other == part).unwrap_or_default();
+        if let Some(saved) = self.settings.volumes.get(position) {
+            return saved.clone();
+        }
+        let known = VolumeIdentity {
+            name: part.name.clone(),
+            serial: part.name.clone(),
+            ..VolumeIdentity::default()
+        };
+        let Some(spec) = &self.settings.spec else {
+            return VolumeIdentity {
+                path: path.to_owned(),
+                metadata: Some(self.settings.metadata.clone()),
+                ..known
+            };
+        };
+        let path = path
+            .split_once('-')
+            .zip(spec.volumes().nth(position))
+            .map(|((pool, _), id)| format!("{pool}-{id}"));
+        let number = part.name.strip_prefix(&format!("{}-disk", self.description.name));
+        let is_own = part.folder == FIRMWARE_FOLDER
+            || number.is_some_and(|it| it.starts_with(|first: char| first.is_ascii_digit()));
+        VolumeIdentity { path: path.unwrap_or_default(), is_own, ..known }
+    }
+
+    /// Returns a container's mounts as disk numbers and paths, outer ones first.
+    #[must_use]
+    pub fn mounts(&self) -> Vec<(u8, String)> {
+        let Some(spec) = &self.settings.spec else { return Vec::new() };
+        let mounted =
+            |(number, id)| Some((number, spec.mounts().find(|mount| mount.volume == id)?.path.clone()));
+        let mut mounts: Vec<_> = (0..=u8::MAX).zip(spec.disk_volumes()).filter_map(mounted).collect();
+        mounts.sort_by(|one, other| one.1.cmp(&other.1));
+        mounts
+    }
+
     pub(super) fn part(&self, folder: &str) -> Result<&Part, Status> {
         let part = self.description.parts.iter().find(|part| part.folder == folder);
         part.ok_or_else(|| Status::data_loss(format!("the backup has no folder {folder}")))
@@ -113,10 +160,23 @@ impl Settings {
         let metadata = match source {
             Some(BackupSource::Vm(id)) => found(state.vm(id))?.metadata.clone(),
             Some(BackupSource::Volume(id)) => found(state.volume(id))?.metadata.clone(),
+            Some(BackupSource::Template(id)) => found(state.template(id))?.metadata.clone(),
             Some(BackupSource::Pool) | None => Metadata::default(),
         };
         let mut settings =
             Self { metadata, limits: limits.collect::<Result<_, Status>>()?, ..Self::default() };
+        if let Some(BackupSource::Template(id)) = source {
+            let is_read = |it: &&TemplateVersion| {
+                it.sets().any(|set| set.iter().eq(capture.disks.iter().map(|disk| &disk.snapshot)))
+            };
+            let version = found(state.template(id))?.versions.iter().find(is_read).cloned();
+            let TemplateVersion { number, user, source, .. } =
+                version.ok_or_else(|| Status::aborted("the version was deleted"))?;
+            settings.template = Some(SavedTemplate { number, user, source });
+        } else if state.has_feature(Feature::CompleteRestores) {
+            let volumes = capture.disks.iter().filter_map(|disk| state.volumes.get(&disk.volume));
+            settings.volumes = volumes.map(|volume| state.volume_identity(volume)).collect();
+        }
         let Some(spec) = &capture.spec else { return Ok(settings) };
         let changed =
             || Status::failed_precondition("the VM's boot settings changed during the run; run it again");

@@ -1,11 +1,12 @@
 //! The data of a backup's parts. A snapshot is read through whichever process owns its volume at the moment, so a run
 //! continues when the VM migrates, stops or restarts.
 
+use super::reader::BackupReader;
 use crate::{
     supervisor::{MachineError, owner_of},
     transfers::VolumeTransfers,
 };
-use backup_protocol::{PIECE_BYTES, Part, Pieces};
+use backup_protocol::{PIECE_BYTES, Part, Pieces, ReadOptions};
 use bytes::Bytes;
 use futures::{
     FutureExt as _, StreamExt as _,
@@ -49,11 +50,24 @@ pub(super) enum Content {
     Snapshot(Box<VolumeReader>, SnapshotId),
     File(Arc<File>),
     Memory(Bytes),
+    /// The part of the same folder in another backup.
+    Backup(Arc<tokio::sync::Mutex<BackupReader>>),
 }
 
 impl Source {
     /// Reads pieces in order, and yields the index and the chunks of each.
     pub(super) fn read(&self, pieces: Pieces) -> BoxStream<'_, Result<(u32, Vec<Bytes>), Status>> {
+        if let Content::Backup(reader) = &self.content {
+            let next = move |wanted: Option<Pieces>| async move {
+                let mut reader = reader.lock().await;
+                if wanted.is_some() {
+                    reader.begin(&self.part, ReadOptions { pieces: wanted, skip_damaged: false });
+                }
+                let piece = reader.next_piece().await?;
+                Ok(piece.map(|(offset, data)| (((offset / PIECE_BYTES) as u32, vec![data.into()]), None)))
+            };
+            return stream::try_unfold(Some(pieces), next).boxed();
+        }
         let read = move |index| async move {
             let (piece, mut chunks) = (self.part.piece(index), Vec::new());
             for start in piece.clone().step_by(CHUNK_BYTES) {
@@ -69,6 +83,7 @@ impl Source {
         let read = match &self.content {
             Content::Snapshot(reader, snapshot) => reader.read(*snapshot, range.start, length as u32).await,
             Content::Memory(bytes) => Ok(bytes.slice(range.start as usize..range.end as usize)),
+            Content::Backup(_) => unreachable!("a backup is read in whole pieces"),
             Content::File(file) => {
                 let (file, mut data) = (file.clone(), vec![0; length]);
                 let read = move || file.read_exact_at(&mut data, range.start).map(|()| Bytes::from(data));

@@ -54,13 +54,13 @@ pub(crate) fn local_age(context: &NodeContext) -> Result<GuestAge, String> {
     })
 }
 
-/// Has a host import its package if `spec` is that of the pool's first container.
+/// Has a host import its package if `spec` is that of the pool's first container, or the first since a total loss.
 ///
 /// # Errors
 /// No host that is up has the package, or the import fails.
 pub async fn ensure(context: &NodeContext, spec: &VmSpec) -> Result<(), Status> {
     let state = context.consensus.local();
-    if spec.container.is_none() || state.guest.is_some() {
+    if spec.container.is_none() || state.guest.is_some_and(|package| package.age != GuestAge::default()) {
         return Ok(());
     }
     let (missing, mut failures) = (ContainerRejection::NoGuest, Vec::new());
@@ -128,6 +128,12 @@ async fn import_file(
         state.images.values().find(|it| it.name == name && it.blake3 == blake3).map(|it| it.id)
     };
     if let Some(image) = find(&state) {
+        if state.image(image).is_ok_and(|it| it.holders.is_empty()) {
+            context
+                .try_report(ImageCommand::AddImageHolder { image, host: context.host }.into())
+                .await
+                .map_err(failed)?;
+        }
         return Ok(image);
     }
     let holders = push(store, &context.clients, &state, context.host, blake3).await.map_err(failed)?;

@@ -247,7 +247,8 @@ fn attachment(state: &PoolState, volume: &Volume, me: HostId) -> VolumeAttachmen
     };
     VolumeAttachment {
         volume_id: volume.id.0,
-        name: volume.name.clone(),
+        // A VM uses the name only as the serial number.
+        name: if volume.service.is_some() { &volume.name } else { volume.serial() }.to_owned(),
         size_bytes: volume.size.0,
         epoch: volume.epoch.0,
         isr_version: volume.isr_version.0,

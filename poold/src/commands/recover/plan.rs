@@ -51,7 +51,7 @@ pub fn describe(found: &RecoverySource, planned: &PlannedRecovery) -> String {
         format!("vm {vm}: newer than the backup; the pool does not know it, so create it again")
     });
     list(&mut text, &losses.lost_images, |image| {
-        format!("image {image}: no copy is left; VMs that boot from it need it imported again")
+        format!("image {image}: no copy is left; VMs that boot from it need it imported again, or restored")
     });
     list(&mut text, &losses.stopped_vms, |vm| {
         format!("vm {vm}: it was on a removed host, and is stopped; `poolctl vm start {vm}`")

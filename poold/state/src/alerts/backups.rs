@@ -1,7 +1,7 @@
 //! Alerts about failed, old and damaged backups.
 
 use super::Condition;
-use crate::state::{AlertKind, BackupPlan, BackupSource, BackupTarget, PoolState};
+use crate::state::{AlertKind, BackupPlan, BackupSource, BackupTarget, ORIGINAL_POOL, PoolState};
 use std::collections::{BTreeMap, BTreeSet};
 
 pub(super) fn conditions(state: &PoolState, now_ms: u64) -> Vec<Condition> {
@@ -48,6 +48,21 @@ pub(super) fn conditions(state: &PoolState, now_ms: u64) -> Vec<Condition> {
         };
         let problem = repository.problem().filter(|_| !covered.contains(&key.target));
         found.extend(problem.map(|text| condition(AlertKind::BackupFailed, text)));
+        // A plan that has not changed can lose a source through its labels or groups, which nobody may notice.
+        if let Some(plan) = state
+            .backup_plans
+            .values()
+            .find(|plan| plan.changed_index == repository.planned_by && !plan.paused)
+            && let Some(source @ BackupSource::Vm(_)) = repository.source
+            && !state.plan_selects(plan, source)
+            && !state.is_planned(source)
+        {
+            let text = format!(
+                "plan {} no longer selects it, nor does another; select it, or add it to `--except`",
+                plan.name
+            );
+            found.push(condition(AlertKind::BackupOld, text));
+        }
         found.extend(repository.damage().map(|text| condition(AlertKind::BackupDamaged, text)));
     }
     found.extend(old.into_values());
@@ -56,6 +71,10 @@ pub(super) fn conditions(state: &PoolState, now_ms: u64) -> Vec<Condition> {
 
 fn target_problem(state: &PoolState, target: &BackupTarget) -> Option<String> {
     match &target.foreign_owner {
+        Some(owner) if owner == ORIGINAL_POOL => Some(format!(
+            "it gets no backups since the recovery; unless this is a rehearsal, run `poolctl backup target take-over {}`",
+            target.name
+        )),
         Some(owner) => target
             .was_taken
             .then(|| format!("pool {owner} has taken it over, so it gets no backups of this pool")),
@@ -69,6 +88,7 @@ fn of_age(state: &PoolState, plan: &BackupPlan, source: BackupSource, now_ms: u6
         BackupSource::Vm(id) => state.vms.get(&id)?.created_ms,
         BackupSource::Volume(id) => state.volumes.get(&id)?.created_ms,
         BackupSource::Pool => 0,
+        BackupSource::Template(id) => state.templates.get(&id)?.versions.first()?.created_ms,
     };
     let last_ms = state.repository_of(source, target).map_or(0, |repository| repository.last_ms);
     if now_ms.saturating_sub(last_ms.max(created_ms).max(plan.active_ms)) <= 2 * plan.schedule.interval_ms() {

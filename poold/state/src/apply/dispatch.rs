@@ -5,7 +5,10 @@ use super::{
     template, vm, volume,
 };
 use crate::{
-    command::{AlertCommand, Command, ImageCommand, NotificationCommand, PoolCommand, TemplateCommand},
+    command::{
+        AlertCommand, Command, ImageCommand, MetadataCommand, NotificationCommand, PoolCommand,
+        TemplateCommand,
+    },
     features::Feature,
     rejection::Rejection,
     state::PoolState,
@@ -57,7 +60,10 @@ impl Command {
             Self::Notification(_) => Feature::Notifications,
             Self::Alert(_) => Feature::Alerts,
             Self::Container(_) => Feature::Containers,
-            Self::Backup(_) => Feature::Backups,
+            Self::Backup(command) => backup::commands::backup_feature(command),
+            Self::Metadata(MetadataCommand::CreateWith { creation, .. }) => {
+                std::cmp::max_by_key(Self::from(&**creation).feature(), Feature::Labels, |it| it.level())
+            }
             Self::Metadata(_) => Feature::Labels,
             Self::Host(command) => host::commands::host_feature(command),
             Self::Disk(_) => Feature::Disks,

@@ -120,6 +120,7 @@ impl PoolState {
         let volumes = change.state.volumes.clone();
         let outcome = change.dispatch_with_metadata(&entry.principal, &entry.command)?;
         change.track_empty_volumes(&volumes);
+        change.track_consistency(&volumes, &entry.command);
         if let Some(grant) = grant {
             change.record_grant(grant);
         }
@@ -169,6 +170,12 @@ impl Change<'_> {
     fn vm_event(&mut self, kind: EventKind, vm: VmId, message: String) {
         let object = self.state.vms.get(&vm).map_or_else(|| vm.to_string(), |vm| format!("vm {}", vm.name));
         self.event(kind, object, message);
+    }
+
+    /// Runs a step whose rejection must not reject the entry, and undoes it in that case.
+    fn attempt<T>(&mut self, step: impl FnOnce(&mut Self) -> Result<T, Rejection>) -> Result<T, Rejection> {
+        let before = (self.state.clone(), self.ordinal);
+        step(self).inspect_err(|_| (*self.state, self.ordinal) = before)
     }
 
     fn vm_mut(&mut self, id: VmId) -> Result<&mut Vm, Rejection> {

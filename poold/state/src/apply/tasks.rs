@@ -65,6 +65,7 @@ impl Change<'_> {
             created_ms: self.time_ms,
             deadline_ms: self.time_ms.saturating_add(duration_ms),
             ended_ms: None,
+            notes: Vec::new(),
             metadata: Default::default(),
         };
         self.state.tasks.insert(id, task);
@@ -320,6 +321,17 @@ impl Change<'_> {
             .collect();
         for id in old {
             self.state.tasks.remove(&id);
+        }
+    }
+
+    /// Adds a note to a task's result, and to the events of its object.
+    pub(super) fn note_in_task(&mut self, id: TaskId, note: &str) {
+        if self.state.has_feature(Feature::CompleteRestores)
+            && let Some(task) = self.state.tasks.get_mut(&id)
+        {
+            let (object, note) = (task.object.clone(), super::truncate_text(note));
+            task.notes.push(note.clone());
+            self.event(EventKind::Task, object, note);
         }
     }
 }

@@ -55,7 +55,10 @@ pub fn worst_case(state: &PoolState, voters: &[HostId], fail: usize) -> WorstCas
 pub fn without_restart(state: &PoolState) -> impl Iterator<Item = &Vm> {
     state.vms.values().filter(|vm| {
         let host = vm.placement.and_then(|host| state.hosts.get(&host));
-        vm.ha() == HaPolicy::None && vm.desired != Desired::Stopped && host.is_some_and(Host::is_up)
+        vm.ha() == HaPolicy::None
+            && vm.desired != Desired::Stopped
+            && host.is_some_and(Host::is_up)
+            && !state.temporary_vms.contains(&vm.id)
     })
 }
 

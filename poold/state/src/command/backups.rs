@@ -2,11 +2,11 @@
 
 use super::vms::ImportedDisk;
 use crate::state::{
-    BackupSource, BackupWork, JobAttempt, LibtpmsRelease, RepositoryKey, Retention, Schedule, SeedText,
-    Selection, VmSpec,
+    BackupSource, BackupWork, JobAttempt, LibtpmsRelease, PlanCopy, RepositoryKey, Retention, Schedule,
+    SeedText, Selection, TemplateSource, VmSpec, VolumeIdentity,
 };
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use types::{
     BackupPlanId, BackupTargetId, HostId, TaskId, VmId, VolumeId,
     backup::{BackupContent, BackupId, Location, S3Credentials, SecretText},
@@ -23,7 +23,11 @@ pub enum BackupCommand {
     /// Cancels a target's jobs and forgets it.
     RemoveTarget { target: BackupTargetId },
     /// Records that `target.json` names this pool now.
-    TakeOverTarget { target: BackupTargetId },
+    TakeOverTarget {
+        target: BackupTargetId,
+        #[serde(default, skip_serializing_if = "crate::form::is_default")]
+        claim: Option<u64>,
+    },
     /// Reports whether a host reaches a target.
     ReportReach { target: BackupTargetId, host: HostId, problem: Option<String> },
     /// Reports that another pool owns a target, which ends the jobs that write.
@@ -65,7 +69,13 @@ pub enum BackupCommand {
     /// Reports that the VM of a test restore has booted.
     Tested { attempt: JobAttempt },
     /// Completes the imports of a restore and creates its VM, if it has one.
-    Restored { attempt: JobAttempt, disks: Vec<ImportedDisk>, vm: Option<Box<RestoredVm>> },
+    Restored {
+        attempt: JobAttempt,
+        disks: Vec<ImportedDisk>,
+        vm: Option<Box<RestoredVm>>,
+        #[serde(default, skip_serializing_if = "crate::form::is_default")]
+        details: Box<RestoreDetails>,
+    },
     /// Reports a failed attempt, and whether another one may succeed.
     Failed { attempt: JobAttempt, problem: String, retry: bool },
     /// Creates a plan.
@@ -80,6 +90,19 @@ pub enum BackupCommand {
     StepPlan { plan: BackupPlanId },
     /// Runs a plan for one source outside its schedule. Returns `Outcome::Task`.
     RunPlan { plan: BackupPlanId, source: BackupSource, label: String },
+    /// Gives a target another location, which has the same `target.json`.
+    MoveTarget { target: BackupTargetId, location: Location },
+    /// Reports the volumes in a repository's backups, including one that is about to be stored.
+    ReportVolumes { repository: RepositoryKey, volumes: Option<BTreeSet<String>> },
+    /// Reports that all backups up to the source's `from_ms` are copied. The attempt continues like one that has `Saved`.
+    Copied {
+        attempt: JobAttempt,
+        listed: Vec<BackupId>,
+        expired: Vec<BackupId>,
+        stored_bytes: u64,
+        last_ms: u64,
+        from_ms: u64,
+    },
 }
 
 /// Content of [`BackupCommand::AddTarget`]; see [`BackupTarget`](crate::state::BackupTarget).
@@ -130,4 +153,26 @@ pub struct PlanSettings {
     pub keep: Retention,
     pub test_days: u32,
     pub paused: bool,
+    #[serde(default, skip_serializing_if = "crate::form::is_default")]
+    pub copy: Option<PlanCopy>,
+}
+
+/// What a restore reports from feature level 7 on.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RestoreDetails {
+    pub volumes: Vec<(VolumeId, VolumeIdentity)>,
+    /// Whether the backup is only crash-consistent.
+    pub unclean: bool,
+    /// The plan that took a backup of release 0.3, whose plans forgot their deleted members.
+    pub plan: Option<BackupPlanId>,
+    pub template: Option<SavedTemplate>,
+    pub notes: Vec<String>,
+}
+
+/// What a backup records of a template's version besides its disks and settings. This is a stored format.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SavedTemplate {
+    pub number: u32,
+    pub user: String,
+    pub source: Option<Box<TemplateSource>>,
 }

@@ -29,7 +29,9 @@ mod vms;
 mod volumes;
 
 pub use alerts::AlertCommand;
-pub use backups::{BackupCommand, FoundRepository, NewTarget, PlanSettings, RestoredVm};
+pub use backups::{
+    BackupCommand, FoundRepository, NewTarget, PlanSettings, RestoreDetails, RestoredVm, SavedTemplate,
+};
 pub use clusters::ClusterCommand;
 pub use containers::{ContainerCommand, UpdateContainer};
 pub use disks::{DiskCommand, DiskServes};

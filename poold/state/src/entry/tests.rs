@@ -203,11 +203,25 @@ fn all_commands() -> impl Iterator<Item = Command> {
         .chain(samples::<crate::command::NotificationCommand>())
 }
 
+/// Clears the fields that level 7 has added to released commands, and checks that they need that level.
+fn without_fields_of_level_7(mut command: Command) -> Command {
+    use crate::command::BackupCommand::{CreatePlan, Restored, SetPlan, TakeOverTarget};
+    let before = command.clone();
+    match &mut command {
+        Command::Backup(TakeOverTarget { claim, .. }) => *claim = None,
+        Command::Backup(Restored { details, .. }) => **details = Default::default(),
+        Command::Backup(CreatePlan { settings, .. } | SetPlan { settings, .. }) => settings.copy = None,
+        _ => return command,
+    }
+    assert!(before == command || before.feature().level() == 7, "{before:?}");
+    command
+}
+
 #[test]
 fn a_command_that_a_released_level_lacks_needs_a_later_level() {
     for (released, file) in [(5, LEVEL_5), (6, LEVEL_6)] {
         let known: BTreeSet<&str> = written(file, "entry").map(|(name, ..)| name).collect();
-        for command in all_commands() {
+        for command in all_commands().map(without_fields_of_level_7) {
             let (name, level) = (name(&command), command.feature().level());
             assert_eq!(
                 level <= released,

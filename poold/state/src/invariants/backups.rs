@@ -55,12 +55,17 @@ fn check_job(state: &PoolState, job: &BackupJob) -> Result<(), Violation> {
     let is_owned =
         state.backup_target(job.repository.target).is_ok_and(|target| target.foreign_owner.is_none());
     require(is_owned || !job.work.writes(), id, "not write to another pool's target")?;
-    if job.host.is_none() {
+    if job.host.is_none() || state.is_booting(job) {
         return Ok(());
     }
     require(job.capture.is_some() == (kind == BackupTask::Run), id, "have a snapshot to read")?;
     let is_restore = |job: &BackupJob| job.work.kind() == BackupTask::Restore;
-    let others = || state.backup_jobs.values().filter(|other| other.host.is_some() && other.task != job.task);
+    let others = || {
+        state
+            .backup_jobs
+            .values()
+            .filter(|other| other.host.is_some() && other.task != job.task && !state.is_booting(other))
+    };
     let may_share = |other: &BackupJob| kind != BackupTask::Prune && (is_restore(job) || is_restore(other));
     require(
         others().filter(|other| other.repository == job.repository).all(may_share),

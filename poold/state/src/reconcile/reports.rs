@@ -135,6 +135,11 @@ fn vm_ended(
     process: Option<&ObservedProcess>,
 ) -> Command {
     if vm.desired == Desired::Stopped {
+        if process.is_some_and(|it| it.guest_exit == GuestExit::Poweroff)
+            && state.has_feature(Feature::CompleteRestores)
+        {
+            return stopped(vm, StopReason::Poweroff);
+        }
         let was_cut = process.is_some_and(|process| process.guest_exit == GuestExit::PowerCut);
         let tells = was_cut && vm.stop_mode == StopMode::Clean && state.has_feature(Feature::StopTimes);
         return stopped(vm, if tells { StopReason::PowerCut } else { StopReason::Requested });

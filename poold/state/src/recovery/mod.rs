@@ -194,6 +194,9 @@ pub fn recover(state: &PoolState, recovery: &Recovery<'_>) -> Result<(PoolState,
     work.forget_stores(&named);
     work.raise_epochs(jump);
     work.keep_templates();
+    if recovery.survivors.is_empty() {
+        work.state.forget_lost_caches();
+    }
     work.keep_epoch_histories();
     work.list_unknown_objects(state, &evidence);
     work.list_changed_objects(state, &evidence);

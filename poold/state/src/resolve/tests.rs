@@ -22,6 +22,7 @@ fn state(volumes: &[(&str, &[&str])]) -> PoolState {
                 delete_ms: 0,
                 purpose: crate::state::SnapshotPurpose::Ordinary,
                 state: SnapshotState::Taking { task: TaskId(next) },
+                unclean: false,
             };
             volume.snapshots.push(snapshot.id);
             state.snapshots.insert(snapshot.id, snapshot);

@@ -77,6 +77,7 @@ impl PoolState {
         let live = match repository.source {
             Some(BackupSource::Vm(id)) => self.vms.get(&id).map(|vm| &vm.metadata.labels),
             Some(BackupSource::Volume(id)) => self.volumes.get(&id).map(|volume| self.volume_owner(volume)),
+            Some(BackupSource::Template(id)) => self.templates.get(&id).map(|it| &it.metadata.labels),
             Some(BackupSource::Pool) | None => None,
         };
         live.or(repository.last_labels.as_ref()).unwrap_or(&NOBODY)

@@ -48,8 +48,9 @@ impl PoolState {
         view.vms.update(|vm| vm.problem.is_some(), |vm| vm.problem.iter_mut().for_each(redact));
         view.migrations.update(|it| it.error.is_some(), |it| it.error.iter_mut().for_each(redact));
         view.tasks.update(
-            |task| task.state != TaskState::Done,
+            |task| task.state != TaskState::Done || !task.notes.is_empty(),
             |task| {
+                task.notes.iter_mut().for_each(redact);
                 if let TaskState::Failed { problem } = &mut task.state {
                     redact(problem);
                 }

@@ -143,7 +143,8 @@ impl ContainerRecord {
 
 impl ContainerStatus {
     /// Returns why the agent could not start the process, for which it uses Docker's exit codes.
-    pub(crate) fn start_failure(&self) -> Option<String> {
+    #[must_use]
+    pub fn start_failure(&self) -> Option<String> {
         (matches!(self.exit_code, Some(125..=127)) && !self.problem.is_empty()).then(|| self.problem.clone())
     }
 

@@ -9,8 +9,8 @@
 //! compared; [`invariants::check`](crate::invariants::check) compares it with a rebuilt index.
 
 use super::{
-    Host, HostDisk, Migration, PoolState, Snapshot, SnapshotPurpose, SnapshotState, Table, Task, TaskKind,
-    Vm, Volume,
+    BackupJob, Host, HostDisk, Migration, PoolState, Snapshot, SnapshotPurpose, SnapshotState, Table, Task,
+    TaskKind, Vm, Volume,
 };
 use imbl::{OrdMap, OrdSet};
 use std::collections::BTreeSet;
@@ -39,6 +39,7 @@ struct IndexedTables {
     snapshots: Table<SnapshotId, Snapshot>,
     tasks: Table<TaskId, Task>,
     migrations: Table<MigrationId, Migration>,
+    backup_jobs: Table<TaskId, BackupJob>,
 }
 
 /// Any two `Index` values compare equal, because they only hold data derived from the rest of the pool state.
@@ -181,7 +182,7 @@ impl PoolState {
             && volume.service.is_none()
             && volume.scrub.is_none()
             && volume.moving.is_none()
-            && volume.rewriting.is_none()
+            && volume.rewriting.is_none() && !self.is_read_for_backup(volume)
             // A volume with a pending snapshot is never settled. The process that must take the snapshot depends on the
             // state of the volume's VM, which can change without any change to the volume.
             && self.snapshots_of(volume.id).all(|snapshot| !is_pending(snapshot))
@@ -253,6 +254,11 @@ impl Index {
                 from.into_iter().for_each(|ms| set(&mut self.by_scrub, (ms, *id), Membership::Out));
                 to.into_iter().for_each(|ms| set(&mut self.by_scrub, (ms, *id), Membership::In));
             }
+        });
+        let jobs = std::mem::replace(&mut self.seen.backup_jobs, state.backup_jobs.clone());
+        jobs.changes(&state.backup_jobs, |_, old, new| {
+            let captures = [old, new].into_iter().filter_map(|job| job?.capture.as_ref());
+            changed.extend(captures.flat_map(|capture| &capture.disks).map(|disk| disk.volume));
         });
         let snapshots = std::mem::replace(&mut self.seen.snapshots, state.snapshots.clone());
         snapshots.changes(&state.snapshots, |id, old, new| {

@@ -36,10 +36,11 @@ pub use admin::oidc::{OIDC_USER_PREFIX, OidcMapping, OidcSettings};
 pub use admin::user::{AccessToken, Confirmation, FOUNDER, Login, NO_KEY, OidcIdentity, Role, Totp, User};
 pub use backup::job::{
     BackupJob, BackupWork, Capture, JobAttempt, JobFailure, JobOrigin, Replacement, RestoreOptions,
+    VolumeIdentity,
 };
-pub use backup::plan::{BackupPlan, Retention, Schedule, Selection};
+pub use backup::plan::{BackupPlan, FormerMember, PlanCopy, Retention, Schedule, Selection};
 pub use backup::repository::{BackedUpDisk, BackupBase, BackupRepository, BackupSource, RepositoryKey};
-pub use backup::target::BackupTarget;
+pub use backup::target::{BackupTarget, ORIGINAL_POOL, TargetClaim};
 pub use container::{
     ContainerHealth, ContainerPhase, ContainerRecord, ContainerSecret, ContainerStatus, ContainerUndo,
     ContainerUpdate, GuestAge, GuestPackage, SnapshotContainer,

@@ -32,6 +32,9 @@ pub struct Task {
     /// The metadata for the object that the task creates, or else the access labels of the task's object.
     #[serde(default, skip_serializing_if = "is_default")]
     pub metadata: Metadata,
+    /// The ways in which the result differs from what the user may expect.
+    #[serde(default, skip_serializing_if = "crate::form::is_default")]
+    pub notes: Vec<String>,
 }
 
 /// The operation that a task performs.
@@ -131,6 +134,7 @@ pub enum BackupTask {
     Prune,
     Restore,
     Delete,
+    Copy,
 }
 
 impl BackupTask {
@@ -144,6 +148,7 @@ impl BackupTask {
             Self::Prune => "backup.prune",
             Self::Restore => "backup.restore",
             Self::Delete => "backup.delete",
+            Self::Copy => "backup.copy",
         }
     }
 
@@ -155,6 +160,7 @@ impl BackupTask {
             Self::Prune => "prune",
             Self::Restore => "restore",
             Self::Delete => "deletion",
+            Self::Copy => "copy",
         }
     }
 }

@@ -58,6 +58,7 @@ impl World {
             keep: Retention::default(),
             test_days: 0,
             paused: false,
+            copy: None,
         });
         self.try_commit(BackupCommand::CreatePlan { name: "often".into(), settings }.into()).unwrap();
     }

@@ -116,7 +116,7 @@ impl<E> Frame<E> {
             ..v1::MachineStatus::default()
         };
         let has_ended = matches!(self.phase, ProcessPhase::Stopped | ProcessPhase::Failed);
-        if has_ended || self.guest_exit == GuestExit::PowerCut {
+        if has_ended || matches!(self.guest_exit, GuestExit::PowerCut | GuestExit::Poweroff) {
             self.guest_exit.word().clone_into(&mut status.guest_exit);
             status.error.clone_from(&self.error);
         }

@@ -54,7 +54,7 @@ async fn an_agent_tells_of_its_guest_stills_it_and_shuts_it_down() {
     // The probe guest has no power button, so only its agent can shut it down.
     let stop = v1::MachineStopRequest { power_button: true, ..Default::default() };
     let stopped = client.stop(stop).await.unwrap().into_inner();
-    assert_eq!((stopped.state.as_str(), stopped.guest_exit.as_str()), ("stopped", ""), "{stopped:?}");
+    assert_eq!((stopped.state.as_str(), stopped.guest_exit.as_str()), ("stopped", "poweroff"), "{stopped:?}");
     assert!(process.wait_exit().await.success());
 }
 

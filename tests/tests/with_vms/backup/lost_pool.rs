@@ -1,20 +1,14 @@
 //! Restores that have only the target and its key.
 
-use super::support::{Folder, MIB, back_up, import, manual_block, names, noise, restored, text};
+use super::support::{Folder, MIB, back_up, import, manual_block, names, noise, one_host, restored, text};
 use anyhow::Result;
 use std::fs;
 use tests::{
-    Pool,
     contents::exported,
     in_turn,
-    pool::Timing,
     s3::S3Server,
     vms::{BOOT_DEADLINE, PROBE_LIGHT},
 };
-
-fn one_host() -> Result<Pool> {
-    Pool::builder().hosts(1).timing(Timing::Fast).start()
-}
 
 #[test]
 fn a_new_pool_restores_from_s3_and_writes_only_after_a_take_over() -> Result<()> {
@@ -37,7 +31,7 @@ fn a_new_pool_restores_from_s3_and_writes_only_after_a_take_over() -> Result<()>
     new.refuses(&format!("{add} --key {dir}/wrong.key"), "key")?;
     assert_eq!(new.run(&format!("{add} --key {dir}/s3.key"))?["read_only"], true);
     new.run("backup restore web@latest")?;
-    assert!(exported(&new, "web-disk0")? == exported(&old, "web-disk")?);
+    assert!(exported(&new, "web-disk")? == exported(&old, "web-disk")?);
     new.start_vm("web", None)?;
     new.wait_probe("web", BOOT_DEADLINE, "finds its writes", |now| now.disk_counter >= before.acked)?;
 
@@ -68,6 +62,8 @@ fn the_manual_recovers_the_pool_state_and_the_next_run_reads_everything() -> Res
     target.bash(manual_block("/state")?)?;
     pool.recover_from(&pool.dir().join("pool.backup"))?;
     assert_eq!(names(&pool, "volume")?, ["data"]);
+    pool.refuses("backup run data --target nas", "take-over")?;
+    pool.run("backup target take-over nas --yes")?;
     assert_eq!(back_up(&pool, "data")?["read_bytes"], 4 * MIB);
     assert!(restored(&pool, "data@latest", 0)? == content);
     Ok(())
@@ -88,9 +84,9 @@ fn the_sample_target_of_format_1_is_restored() -> Result<()> {
     let vm = pool.run("backup restore web@2026-12-29 --net lan=")?;
     assert_eq!((text(&vm["kernel"]), text(&vm["spec"]["seed"]["user"])), ("kernel", "admin"));
     assert_eq!(vm["spec"]["seed"]["user_data_bytes"], 28);
-    assert_eq!(pool.run("volume show web-disk1")?["iops_max"], 5000);
+    assert_eq!(pool.run("volume show data")?["iops_max"], 5000);
     let data = [&vec![0; 9 * MIB], &b"tail\n".repeat(1000)[..4096]].concat();
-    assert!(exported(&pool, "web-disk1")? == data && restored(&pool, "data@latest", 0)? == data);
+    assert!(exported(&pool, "data")? == data && restored(&pool, "data@latest", 0)? == data);
     fs::write(pool.dir().join("root"), exported(&pool, "web-disk0")?)?;
     assert!(target.bash("sha256sum root")?.starts_with("fe53658c1ff65697ee6f7a0e7acd53e1"));
 

@@ -105,3 +105,25 @@ pub(super) fn wait_alert(pool: &Pool, alert: &str, is_raised: bool) -> Result<()
         Ok(pool.poolctl(&["alert", "list", "-o", "json"])?.stdout.contains(alert) == is_raised)
     })
 }
+
+pub(super) fn one_host() -> Result<Pool> {
+    Pool::builder().hosts(1).timing(tests::pool::Timing::Fast).start()
+}
+
+/// Runs commands that are separated by semicolons or line breaks, and returns what they have printed as warnings.
+pub(crate) fn run_all(pool: &Pool, lines: &str) -> Result<String> {
+    let commands = lines.split([';', '\n']).map(|line| line.split_whitespace().collect::<Vec<_>>());
+    commands
+        .filter(|words| !words.is_empty())
+        .map(|words| {
+            Ok(output::run(pool.poolctl_command(&words).current_dir(pool.dir()), PATIENCE)?.ok()?.stderr)
+        })
+        .collect()
+}
+
+/// Fills the first MiB of a volume with a byte, and returns the volume's content.
+pub(super) fn overwrite(pool: &Pool, volume: &str, byte: u8) -> Result<Vec<u8>> {
+    tests::nbd::qemu_io(&pool.serve_nbd(volume, "h1")?, &[&format!("write -P {byte} 0 1M")])?.ok()?;
+    pool.run(&format!("volume nbd {volume} --stop"))?;
+    tests::contents::exported(pool, volume)
+}

@@ -1,6 +1,6 @@
 //! Tests of a container's volumes, secrets, updates, clones and backups, with BusyBox on a real kernel.
 
-use crate::backup::Folder;
+use crate::backup::{Folder, recover_on, run_all};
 use anyhow::Result;
 use serde_json::{Value, json};
 use std::{fs, os::unix::fs::symlink, path::Path, time::Duration};
@@ -135,5 +135,47 @@ fn a_whole_system_gets_its_login_and_each_newer_guest_package() -> Result<()> {
     pool.run("template create golden --from-vm shop")?;
     pool.run("vm create second --from golden")?;
     assert_eq!(shell(&pool, "second", "hostname; ls /mine")?, "second\n/mine\n");
+    Ok(())
+}
+
+#[test]
+#[ignore = "long: `cargo xtask test --long` runs it"]
+fn container_returns_from_a_revert_and_from_the_loss_of_its_pool() -> Result<()> {
+    let _turn = in_turn();
+    let pool = one_host()?;
+    let target = Folder::add(&pool)?;
+    fs::write(pool.dir().join("key"), "sesame")?;
+    pool.run(&format!("container import {}", Image::Busybox.docker_archive()?.display()))?;
+    run_all(&pool, &format!("secret create key key
+        container run db busybox:test {MACHINE} -v data:/data,size=64MiB --secret key --stop-signal KILL -- sleep 1d
+        template create second --from-vm db; template create third --from-vm db"))?;
+    shell(&pool, "db", "echo -n 'row ' >/data/kept; touch /old")?;
+    run_all(&pool, "vm stop db; vm snapshot db good; container update db --image second; container update db --image third
+        vm revert db@good; vm start db")?;
+    let read = "cat /data/kept /run/secrets/key; ls /old";
+    assert_eq!(shell(&pool, "db", read)?, "row sesame/old\n");
+    run_all(
+        &pool,
+        "vm stop db; backup plan create all --target nas --everything --at 02:00; backup plan run all
+        backup test db@latest; backup files db@latest get /data --to found",
+    )?;
+    assert_eq!(pool.run("backup show db@latest")?["frozen"], true);
+    assert_eq!(fs::read_to_string(pool.dir().join("found/kept"))?, "row ");
+    pool.run("vm start db")?;
+    shell(
+        &pool,
+        "db",
+        "sync; echo u >/proc/sysrq-trigger; sleep 2; dd if=/dev/zero of=/dev/vda bs=1M count=2 conv=fsync",
+    )?;
+    run_all(&pool, "vm stop db --force; backup run db")?;
+    assert_eq!(pool.run("backup show db@latest")?["frozen"], false);
+    pool.refuses("backup test db@latest", "mount")?;
+    run_all(&pool, "backup delete db@latest --yes")?;
+
+    let spare = one_host()?;
+    recover_on(&spare, &target)?;
+    wait_for(SOON, "the host has probed QEMU", || Ok(spare.run("host show h1")?["qemu"].is_object()))?;
+    run_all(&spare, "backup restore --all; vm start db; volume show data")?;
+    assert_eq!(shell(&spare, "db", read)?, "row sesame/old\n");
     Ok(())
 }

@@ -27,7 +27,8 @@ fn debian_is_restored_with_its_unsynced_files_its_tpm_and_its_address() -> Resul
     pool.poolctl(&["backup", "files", &format!("{VM}@latest"), "get", "/etc", "--to", &etc])?.ok()?;
     assert_eq!(tool("sha256sum", &[&format!("{etc}/precious")])?.stdout[..64], sum[..64]);
 
-    pool.run(&format!("backup test {VM}@latest"))?;
+    pool.run(&format!("backup test {VM}@latest --screenshot {etc}.png"))?;
+    assert!(std::fs::read(format!("{etc}.png"))?.starts_with(b"\x89PNG"));
     pool.run(&format!("backup restore {VM}@latest --replace --start"))?;
     let mut guest = log_in(&pool)?;
     assert_eq!(guest.run("sha256sum /etc/precious")?, sum);

@@ -178,9 +178,12 @@ pub async fn group(step: &Step, wanted: &Settings, client: &Client) -> Result<()
 
 pub async fn backup_plan(step: &Step, wanted: &Settings, client: &Client) -> Result<(), Failure> {
     let after = step.current.with(wanted);
-    let keep: BTreeMap<String, u32> = after.get("keep");
-    let [last, hourly, daily, weekly, monthly, yearly] =
-        RETENTION_RULES.map(|rule| keep.get(rule).copied().unwrap_or(0));
+    let rules = |key| {
+        let keep: BTreeMap<String, u32> = after.get(key);
+        let [last, hourly, daily, weekly, monthly, yearly] =
+            RETENTION_RULES.map(|rule| keep.get(rule).copied().unwrap_or(0));
+        Some(v1::BackupRetention { last, hourly, daily, weekly, monthly, yearly })
+    };
     let spec = v1::BackupPlanSpec {
         target: after.get("target"),
         all: after.get("all"),
@@ -193,7 +196,10 @@ pub async fn backup_plan(step: &Step, wanted: &Settings, client: &Client) -> Res
         days: after.get("days"),
         every_ms: after.get("every_ms"),
         timezone: after.get("timezone"),
-        keep: Some(v1::BackupRetention { last, hourly, daily, weekly, monthly, yearly }),
+        keep: rules("keep"),
+        everything: after.given("everything"),
+        copy_target: after.given("copy_target"),
+        copy_keep: rules("copy_keep"),
         test: after.get("test"),
         paused: after.get("paused"),
     };

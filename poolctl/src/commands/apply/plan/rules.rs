@@ -159,6 +159,9 @@ pub fn group(manifest: &mut Manifest, before: &Settings) -> Result<(), Failure> 
 
 pub fn backup_plan(manifest: &mut Manifest, before: &Settings) -> Result<(), Failure> {
     let wanted = &mut manifest.settings;
+    if wanted.has("everything") {
+        wanted.set("all", true);
+    }
     if wanted.has("at") {
         wanted.set_if_absent("every_ms", json!(0));
     } else if wanted.has("every_ms") {

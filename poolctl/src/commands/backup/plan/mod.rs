@@ -31,8 +31,9 @@ pub enum PlanCommand {
     ///
     /// By default, a plan runs on every day in the time zone of the hosts, keeps all backups, and makes no test restores.
     #[command(
+        override_usage = "poolctl backup plan create [OPTIONS] <--target <TARGET>|--snapshots> <--all|--vm <VM>|...> <--at <HH:MM>|--every <DURATION>> <NAME>",
         group = ArgGroup::new("destination").args(["target", "snapshots"]).required(true),
-        group = ArgGroup::new("selection").args(["all", "vms", "groups", "volumes", "selector"]).required(true).multiple(true),
+        group = ArgGroup::new("selection").args(["all", "everything", "vms", "groups", "volumes", "selector"]).required(true).multiple(true),
         group = ArgGroup::new("schedule").args(["at", "every"]).required(true)
     )]
     Create {
@@ -90,6 +91,9 @@ pub struct PlanNames {
 /// Runs a `poolctl backup plan` subcommand.
 pub async fn run(command: PlanCommand, session: &mut Session) -> Result<(), Failure> {
     let paused = matches!(command, PlanCommand::Pause(_));
+    if let PlanCommand::Create { settings, .. } | PlanCommand::Set { settings, .. } = &command {
+        settings.check_level(session).await?;
+    }
     match command {
         PlanCommand::Create { name, settings } => {
             let spec = Some(settings.apply(BackupPlanSpec::default())?);
@@ -188,8 +192,8 @@ impl Object for BackupPlan {
     const COLUMNS: &'static [&'static str] =
         &["NAME", "TARGET", "SELECTED", "SCHEDULE", "KEEP", "LAST", "NEXT"];
     const WIDE: &'static [&'static str] =
-        &["ID", "VMS", "GROUPS", "VOLUMES", "EXCEPT", "TIME ZONE", "TEST", "SELECTOR"];
-    const WHEN_SET: &'static [&'static str] = &["SELECTOR"];
+        &["ID", "VMS", "GROUPS", "VOLUMES", "EXCEPT", "TIME ZONE", "TEST", "SELECTOR", "COPIES"];
+    const WHEN_SET: &'static [&'static str] = &["SELECTOR", "COPIES"];
 
     fn name(&self) -> String {
         self.name.clone()
@@ -206,13 +210,23 @@ impl Object for BackupPlan {
             timestamp(self.last_ms),
             if spec.paused { "paused".to_owned() } else { timestamp(self.next_ms) },
             BackupPlanId(self.id).to_string(),
-            if spec.all { "(all)".to_owned() } else { words(&spec.vms) },
+            if spec.everything() {
+                "(everything)".to_owned()
+            } else if spec.all {
+                "(all)".to_owned()
+            } else {
+                words(&spec.vms)
+            },
             words(&spec.groups),
             words(&spec.volumes),
             words(&spec.except),
             spec.timezone,
             spec.test,
             spec.selector,
+            spec.copy_target
+                .filter(|it| !it.is_empty())
+                .map(|target| format!("{target}, keeping {}", values::show_retention(spec.copy_keep)))
+                .unwrap_or_default(),
         ]
     }
 }

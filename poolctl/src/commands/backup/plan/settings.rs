@@ -2,11 +2,14 @@
 
 use super::values::{self, Days};
 use crate::{
+    commands::admin::upgrade::require_level,
     failure::{Exit, Failure},
     reference,
+    session::Session,
 };
 use clap::Args;
 use proto::{
+    Feature,
     labels::Selector,
     v1::{BackupPlanSpec, BackupRetention},
 };
@@ -24,6 +27,9 @@ pub struct Settings {
     /// Select all VMs, including those that are created later
     #[arg(long, conflicts_with_all = ["vms", "groups", "selector"])]
     all: bool,
+    /// Select all VMs, templates and volumes without a VM, and back up the pool state after each run
+    #[arg(long, conflicts_with_all = ["all", "vms", "groups", "selector", "snapshots"])]
+    everything: bool,
     /// Select a VM; may be repeated or a comma-separated list
     #[arg(long = "vm", value_name = "VM", value_parser = reference::name, value_delimiter = ',')]
     vms: Option<Vec<String>>,
@@ -54,12 +60,26 @@ pub struct Settings {
     /// Retention, such as daily=14,weekly=8, or all. The rules are last, hourly, daily, weekly, monthly and yearly
     #[arg(long, value_name = "RULES", value_parser = values::retention)]
     keep: Option<BackupRetention>,
+    /// Second target, to which each backup is copied; an empty name ends the copies
+    #[arg(long, value_name = "TARGET", value_parser = reference::name, conflicts_with = "snapshots")]
+    copy_to: Option<String>,
+    /// Retention of the copies, as for --keep
+    #[arg(long, value_name = "RULES", value_parser = values::retention)]
+    copy_keep: Option<BackupRetention>,
     /// Interval of test restores
     #[arg(long, value_name = "INTERVAL", value_parser = ["never", "daily", "weekly", "monthly"])]
     test: Option<String>,
 }
 
 impl Settings {
+    /// Refuses the settings that an older pool would ignore.
+    pub async fn check_level(&self, session: &mut Session) -> Result<(), Failure> {
+        if !self.everything && self.copy_to.is_none() {
+            return Ok(());
+        }
+        require_level(session, Feature::CompleteRestores, "--everything or --copy-to").await
+    }
+
     /// Returns `spec` with the given settings. A setting also clears those that it supersedes.
     pub fn apply(self, mut spec: BackupPlanSpec) -> Result<BackupPlanSpec, Failure> {
         let refuse = |option, cause, remedy| {
@@ -84,7 +104,13 @@ impl Settings {
             None if self.snapshots => (spec.target, spec.test) = Default::default(),
             None => {}
         }
-        if self.all {
+        spec.copy_target = self.copy_to.or(spec.copy_target);
+        spec.copy_keep = self.copy_keep.or(spec.copy_keep);
+        if self.copy_keep.is_some() && spec.copy_target().is_empty() {
+            return refuse("--copy-keep", "the plan makes no copies", "add --copy-to");
+        }
+        if self.all || self.everything {
+            spec.everything = spec.everything.map(|_| self.everything).or(self.everything.then_some(true));
             (spec.all, spec.vms, spec.groups) = (true, Vec::new(), Vec::new());
         }
         replace(&mut spec.vms, self.vms);

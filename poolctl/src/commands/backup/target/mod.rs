@@ -8,6 +8,7 @@ use crate::{
     batch,
     cells::{bytes, printable, timestamp, words},
     client::{call, new_meta},
+    commands::admin::upgrade::require_level,
     confirm::confirm,
     failure::{Exit, Failure},
     output::{Object, warning},
@@ -15,9 +16,9 @@ use crate::{
     reference,
     session::Session,
 };
-use clap::{ArgGroup, Subcommand, ValueHint};
+use clap::{ArgGroup, Subcommand, ValueHint, builder::NonEmptyStringValueParser};
 use proto::{
-    BackupTargetId, ByteCount,
+    BackupTargetId, ByteCount, Feature,
     units::rate,
     v1::{
         BackupTarget, BackupTargetRef, ListBackupTargetsRequest, SetBackupTargetRequest,
@@ -42,7 +43,8 @@ pub enum TargetCommand {
         #[arg(required = true, value_name = "TARGET", value_parser = reference::name)]
         targets: Vec<String>,
     },
-    /// Change a target's bandwidth limit or S3 credentials
+    /// Change a target's bandwidth limit, S3 credentials or location
+    #[command(override_usage = "poolctl backup target set [OPTIONS] <TARGET>")]
     #[command(group = ArgGroup::new("change").required(true).multiple(true))]
     Set {
         /// Full name or ID of the target
@@ -54,6 +56,12 @@ pub enum TargetCommand {
         /// File with new S3 credentials, as for `backup target add`
         #[arg(long, group = "change", value_name = "FILE", value_hint = ValueHint::FilePath)]
         credentials: Option<PathBuf>,
+        /// Folder to which the target's files have been moved or copied
+        #[arg(long, group = "change", value_name = "DIR", value_parser = reference::folder, conflicts_with_all = ["s3", "credentials", "bandwidth"])]
+        folder: Option<String>,
+        /// Bucket to which the target's files have been moved or copied
+        #[arg(long, group = "change", value_name = "URL", value_parser = NonEmptyStringValueParser::new(), requires = "credentials", conflicts_with = "bandwidth")]
+        s3: Option<String>,
     },
     /// Try targets from every host, and look for new repositories; fail if no host reaches a target
     Check {
@@ -97,10 +105,20 @@ pub async fn run(command: TargetCommand, session: &mut Session) -> Result<(), Fa
             };
             batch::each(session, targets, show).await
         }
-        TargetCommand::Set { target, bandwidth, credentials } => {
+        TargetCommand::Set { target, bandwidth, credentials, folder, s3 } => {
             let credentials = credentials.as_deref().map(secrets::read_credentials).transpose()?;
+            if folder.is_some() || s3.is_some() {
+                require_level(session, Feature::CompleteRestores, "a new location").await?;
+            }
             let bytes_per_s_max = bandwidth.map(|rate| rate.0);
-            let request = SetBackupTargetRequest { meta: new_meta(), target, bytes_per_s_max, credentials };
+            let request = SetBackupTargetRequest {
+                meta: new_meta(),
+                target,
+                bytes_per_s_max,
+                credentials,
+                folder: folder.unwrap_or_default(),
+                s3_url: s3.unwrap_or_default(),
+            };
             let target = call!(session.client, Targets, set, request, within TARGET_LIMIT).await?;
             report(session, &target, "changed")
         }

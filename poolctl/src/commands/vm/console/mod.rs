@@ -2,7 +2,7 @@
 
 mod escape;
 mod keyboard;
-mod screen;
+pub(crate) mod screen;
 
 use crate::{
     client::{Client, call},

@@ -3,10 +3,12 @@
 use crate::{
     apply::{Applied, Change, audit::Action},
     command::BackupCommand,
+    features::Feature,
+    form::is_default,
     outcome::Outcome,
     state::{BackupWork, JobOrigin, PoolState},
 };
-use types::{BackupPlanId, BackupTargetId};
+use types::{BackupPlanId, BackupTargetId, backup::BackupContent};
 
 impl Change<'_> {
     pub(crate) fn dispatch_backup(&mut self, command: &BackupCommand) -> Applied {
@@ -27,7 +29,15 @@ impl Change<'_> {
                 self.set_target(*target, *bytes_per_s_max, credentials.as_ref())
             }
             C::RemoveTarget { target } => self.remove_target(*target),
-            C::TakeOverTarget { target } => self.take_over_target(*target),
+            C::TakeOverTarget { target, claim } => self.take_over_target(*target, *claim),
+            C::MoveTarget { target, location } => self.move_target(*target, location),
+            C::ReportVolumes { repository, volumes } => {
+                self.repository_mut(repository).map(|it| it.volumes.clone_from(volumes))
+            }
+            C::Copied { attempt, listed, expired, stored_bytes, last_ms, from_ms } => {
+                self.record_listing(*attempt, listed, *stored_bytes)?;
+                self.backups_copied(*attempt, expired, *last_ms, *from_ms)
+            }
             C::ReportReach { target, host, problem } => self.report_reach(*target, *host, problem.as_deref()),
             C::ReportForeignOwner { target, owner } => self.report_foreign_owner(*target, owner),
             C::ReportRepositories { target, found } => {
@@ -47,7 +57,9 @@ impl Change<'_> {
                 self.repository_verified(*attempt, damaged, problem)
             }
             C::Tested { attempt } => self.backup_tested(*attempt),
-            C::Restored { attempt, disks, vm } => self.backup_restored(*attempt, disks, vm.as_deref()),
+            C::Restored { attempt, disks, vm, details } => {
+                self.backup_restored(*attempt, disks, vm.as_deref(), details)
+            }
             C::Failed { attempt, problem, retry } => {
                 let task = self.running_job(*attempt)?.task;
                 if *retry { self.retry_job(task, problem) } else { self.fail_job(task, problem) }
@@ -64,15 +76,40 @@ impl Change<'_> {
     }
 }
 
+pub(crate) fn backup_feature(command: &BackupCommand) -> Feature {
+    use BackupCommand as C;
+    let is_newer = match command {
+        C::MoveTarget { .. } | C::ReportVolumes { .. } | C::Copied { .. } => true,
+        C::TakeOverTarget { claim, .. } => claim.is_some(),
+        C::Run { source, .. } | C::RunPlan { source, .. } => source.content() == BackupContent::Template,
+        C::ReportRepositories { found, .. } => found.iter().any(|it| it.content == BackupContent::Template),
+        C::CreatePlan { settings, .. } | C::SetPlan { settings, .. } => {
+            settings.copy.is_some() || settings.selection.everything
+        }
+        C::Restored { details, .. } => !is_default(details),
+        C::StartJob { work: BackupWork::Restore { options, .. }, .. } => {
+            options.is_original
+                || options.skip_damaged
+                || options.discard_lost
+                || options.replace_volume.is_some()
+        }
+        C::StartJob { work, .. } => matches!(work, BackupWork::Forget { .. } | BackupWork::Copy { .. }),
+        _ => false,
+    };
+    if is_newer { Feature::CompleteRestores } else { Feature::Backups }
+}
+
 /// Returns the action and object for the audit log, or `None` if the command is not audited.
 pub(crate) fn describe_backup(state: &PoolState, command: &BackupCommand) -> Option<Action> {
     let of_target = |id: &BackupTargetId| format!("backup target {}", state.backup_target_name(*id));
     let of_plan = |id: &BackupPlanId| Some(format!("backup plan {}", state.backup_plans.get(id)?.name));
     Some(match command {
         BackupCommand::AddTarget(new) => ("backup.target-add", format!("backup target {}", new.name)),
-        BackupCommand::SetTarget { target, .. } => ("backup.target-set", of_target(target)),
+        BackupCommand::SetTarget { target, .. } | BackupCommand::MoveTarget { target, .. } => {
+            ("backup.target-set", of_target(target))
+        }
         BackupCommand::RemoveTarget { target } => ("backup.target-remove", of_target(target)),
-        BackupCommand::TakeOverTarget { target } => ("backup.target-take-over", of_target(target)),
+        BackupCommand::TakeOverTarget { target, .. } => ("backup.target-take-over", of_target(target)),
         BackupCommand::Run { source, .. } | BackupCommand::RunPlan { source, .. } => {
             ("backup.run", state.source_object(*source))
         }

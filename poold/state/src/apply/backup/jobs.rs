@@ -3,7 +3,10 @@
 use super::{queue::JobStep, require};
 use crate::{
     apply::{Change, find_mut, truncate_text},
-    limits::{BACKUP_JOBS_MAX, BACKUP_TARGETS_PER_SOURCE_MAX, BACKUPS_PER_REPOSITORY_MAX},
+    features::Feature,
+    limits::{
+        BACKUP_JOBS_MAX, BACKUP_TARGETS_PER_SOURCE_MAX, BACKUPS_PER_REPOSITORY_MAX, RESTORE_OUTAGE_MS_MAX,
+    },
     rejection::{BackupRejection, ObjectKind, Rejection},
     state::{
         BackupJob, BackupRepository, BackupSource, BackupTask, BackupWork, EventKind, JobAttempt, JobFailure,
@@ -20,6 +23,8 @@ const UPKEEP_ATTEMPTS: u32 = 10;
 const QUICK_PAUSE_MS: u64 = 1_000;
 const PAUSE_MS: u64 = 5_000;
 const PAUSE_MS_MAX: u64 = 30 * 60_000;
+/// Interval at which a queued restore checks whether its target is back.
+const OUTAGE_PAUSE_MS: u64 = 30_000;
 
 impl Change<'_> {
     pub(super) fn start_backup(
@@ -72,7 +77,7 @@ impl Change<'_> {
                 self.state.check_no_firmware(id)?;
                 self.state.check_no_memory(id)
             }
-            BackupSource::Pool => Ok(()),
+            BackupSource::Pool | BackupSource::Template(_) => Ok(()),
         }
     }
 
@@ -84,7 +89,9 @@ impl Change<'_> {
         let repository = self.state.backup_repository(key)?;
         let (object, content) = (repository.object(), repository.content);
         match work {
-            BackupWork::Save { .. } => require(false, &object, "a backup needs a source")?,
+            BackupWork::Save { .. } | BackupWork::Copy { .. } => {
+                require(false, &object, "a backup needs a source")?
+            }
             BackupWork::Verify { slices, .. } => {
                 require(*slices > 0, &object, "a verification needs a slice")?
             }
@@ -92,9 +99,20 @@ impl Change<'_> {
                 require(content == BackupContent::Vm, &object, "only a VM can be booted")?
             }
             BackupWork::Restore { options, .. } => self.state.check_new_restore(content, options)?,
-            BackupWork::Delete { .. } | BackupWork::Prune => {}
+            BackupWork::Delete { .. } | BackupWork::Forget { .. } | BackupWork::Prune => {}
         }
-        self.start_job(key, work.clone(), JobOrigin::User)
+        let task = self.start_job(key, work.clone(), JobOrigin::User)?;
+        let new = self.job_mut(task)?.clone();
+        let deletes = |one: &BackupJob, other: &BackupJob| {
+            let BackupWork::Delete { backups } = &one.work else { return false };
+            backups.iter().any(|id| other.needs(&one.repository, *id))
+        };
+        match self.state.backup_jobs.values().find(|other| deletes(other, &new) || deletes(&new, other)) {
+            Some(other) if self.state.has_feature(Feature::CompleteRestores) => {
+                Err(BackupRejection::Busy { object, task: other.task }.into())
+            }
+            _ => Ok(task),
+        }
     }
 
     pub(super) fn start_job(
@@ -127,6 +145,7 @@ impl Change<'_> {
             test_vm: None,
             replacement: None,
             failure: None,
+            trusts_target: false,
         };
         self.state.backup_jobs.insert(task, job);
         Ok(task)
@@ -146,6 +165,7 @@ impl Change<'_> {
             JobStep::Assign(host) => self.assign_job(&job, host),
             JobStep::Move => self.set_job_host(task, None),
             JobStep::Retry(problem) => self.retry_job(task, &problem),
+            JobStep::AwaitTarget(problem) => self.await_target(&job, &problem),
             JobStep::Fail(problem) => self.fail_job(task, &problem),
             JobStep::Replace => self.step_replacement(task),
         }
@@ -154,13 +174,22 @@ impl Change<'_> {
     fn assign_job(&mut self, job: &BackupJob, host: HostId) -> Result<(), Rejection> {
         let repository = self.state.backup_repository(&job.repository)?;
         let mut work = job.work.clone();
+        let trusts_target = job.trusts_target
+            || (matches!(work, BackupWork::Save { read_all: false, .. })
+                && self.state.has_feature(Feature::CompleteRestores));
         match &mut work {
             BackupWork::Save { read_all, .. } => *read_all |= repository.needs_full_read(self.time_ms),
             BackupWork::Verify { slice, slices } => *slice = repository.next_slice % *slices,
-            BackupWork::Delete { backups } => self.forget_backups(&job.repository, backups)?,
-            BackupWork::Prune | BackupWork::Restore { .. } | BackupWork::Test { .. } => {}
+            BackupWork::Delete { backups } | BackupWork::Forget { backups } => {
+                self.forget_backups(&job.repository, backups)?
+            }
+            BackupWork::Prune
+            | BackupWork::Restore { .. }
+            | BackupWork::Test { .. }
+            | BackupWork::Copy { .. } => {}
         }
         let assigned = self.job_mut(job.task)?;
+        assigned.trusts_target = trusts_target;
         (assigned.work, assigned.attempt) = (work, job.attempt.saturating_add(1));
         self.set_job_host(job.task, Some(host))
     }
@@ -197,12 +226,31 @@ impl Change<'_> {
         hosts.retain(|host| Some(*host) != job.host);
         hosts.extend(job.host);
         let pause_ms = first_ms.saturating_mul(2_u64.saturating_pow(before)).min(PAUSE_MS_MAX);
-        self.job_mut(task)?.failure =
-            Some(JobFailure { count, problem: truncate_text(problem), hosts, at_ms: self.time_ms, pause_ms });
+        self.job_mut(task)?.failure = Some(JobFailure {
+            count,
+            problem: truncate_text(problem),
+            hosts,
+            at_ms: self.time_ms,
+            pause_ms,
+            waits: 0,
+        });
         if count == 1 {
             self.repository_event(&job.repository, &format!("{task} will be retried: {problem}"))?;
         }
         self.set_job_host(task, None)
+    }
+
+    /// Lets a queued restore wait for its target, without using up an attempt.
+    fn await_target(&mut self, job: &BackupJob, problem: &str) -> Result<(), Rejection> {
+        let (count, hosts, waits) =
+            job.failure.clone().map(|it| (it.count, it.hosts, it.waits)).unwrap_or_default();
+        if u64::from(waits) * OUTAGE_PAUSE_MS >= RESTORE_OUTAGE_MS_MAX {
+            return self.fail_job(job.task, problem);
+        }
+        let (problem, at_ms) = (truncate_text(problem), self.time_ms);
+        self.job_mut(job.task)?.failure =
+            Some(JobFailure { count, problem, hosts, at_ms, pause_ms: OUTAGE_PAUSE_MS, waits: waits + 1 });
+        Ok(())
     }
 
     pub(super) fn fail_job(&mut self, task: TaskId, problem: &str) -> Result<(), Rejection> {

@@ -3,7 +3,7 @@
 //! One entry lists a run's sources and sets the next instant. Each further entry takes one source from the list and starts
 //! its task, so a change of leader neither skips nor repeats one.
 
-use super::{require, restore::with_suffix};
+use super::{require, with_suffix};
 use crate::{
     apply::{Change, truncate_text},
     limits::{BACKUP_JOBS_MAX, BACKUP_JOBS_PER_TARGET_MAX},
@@ -166,7 +166,7 @@ impl Change<'_> {
                 self.state.check_available(self.state.volume(volume)?)?;
                 self.take_snapshot_for(volume, name, purpose)
             }
-            BackupSource::Pool => Err(BackupRejection::NotDue.into()),
+            BackupSource::Pool | BackupSource::Template(_) => Err(BackupRejection::NotDue.into()),
         };
         match take(&name) {
             Err(Rejection::NameTaken { .. }) => take(&unique),
@@ -191,7 +191,7 @@ impl Change<'_> {
         }
     }
 
-    fn note_plan_result(&mut self, id: BackupPlanId, source: BackupSource, problem: Option<&str>) {
+    pub(super) fn note_plan_result(&mut self, id: BackupPlanId, source: BackupSource, problem: Option<&str>) {
         let Some(plan) = self.state.backup_plans.get_mut(&id) else { return };
         plan.failures.retain(|(other, _)| *other != source);
         plan.failures.extend(problem.map(|problem| (source, truncate_text(problem))));

@@ -24,7 +24,7 @@ impl PoolState {
     /// Returns whether a plan selects a source now.
     #[must_use]
     pub fn plan_selects(&self, plan: &BackupPlan, source: BackupSource) -> bool {
-        let Selection { all, vms, groups, volumes, except, selector } = &plan.selection;
+        let Selection { all, vms, groups, volumes, except, selector, everything } = &plan.selection;
         let matches = |metadata: &Metadata| !selector.is_empty() && selector.matches(&metadata.labels);
         match source {
             BackupSource::Vm(id) => {
@@ -44,10 +44,16 @@ impl PoolState {
             }
             BackupSource::Volume(id) => self.volumes.get(&id).is_some_and(|volume| {
                 volumes.contains(&id)
-                    || (matches(&volume.metadata)
+                    || ((*everything || matches(&volume.metadata))
                         && self.is_backed_up_alone(plan, volume)
                         && !self.is_old_root(volume))
             }),
+            // A pulled image can be pulled again.
+            BackupSource::Template(id) => {
+                *everything
+                    && plan.target.is_some()
+                    && self.templates.get(&id).is_some_and(|it| it.expires_ms.is_none())
+            }
             BackupSource::Pool => false,
         }
     }
@@ -55,9 +61,12 @@ impl PoolState {
     /// Returns the sources that a plan selects now.
     #[must_use]
     pub fn plan_sources(&self, plan: &BackupPlan) -> Vec<BackupSource> {
-        let Selection { all, vms, groups, volumes, selector, .. } = &plan.selection;
-        let volumes: Vec<_> =
-            if selector.is_empty() { volumes.iter().collect() } else { self.volumes.keys().collect() };
+        let Selection { all, vms, groups, volumes, selector, everything, .. } = &plan.selection;
+        let volumes: Vec<_> = if selector.is_empty() && !everything {
+            volumes.iter().collect()
+        } else {
+            self.volumes.keys().collect()
+        };
         let of_groups = groups.iter().filter_map(|group| self.groups.get(group)).flat_map(|group| &group.vms);
         let vms: BTreeSet<&VmId> = if *all || !selector.is_empty() {
             self.vms.keys().collect()
@@ -68,7 +77,8 @@ impl PoolState {
             .into_iter()
             .copied()
             .map(BackupSource::Vm)
-            .chain(volumes.into_iter().copied().map(BackupSource::Volume));
+            .chain(volumes.into_iter().copied().map(BackupSource::Volume))
+            .chain(self.templates.keys().copied().map(BackupSource::Template));
         sources.filter(|source| self.plan_selects(plan, *source)).collect()
     }
 
@@ -103,10 +113,36 @@ impl PoolState {
                 || self.temporary_vms.contains(&vm)
                 || self.plan_selects(plan, BackupSource::Vm(vm))
         };
-        let is_internal = self.template_disks.contains(&volume.id)
+        self.has_user_data(volume) && !volume.attached_to.is_some_and(goes_with)
+    }
+
+    pub(super) fn has_user_data(&self, volume: &Volume) -> bool {
+        !(self.template_disks.contains(&volume.id)
             || self.holds_memory(volume)
-            || self.vm_with_firmware_in(volume).is_some();
-        !(is_internal || volume.is_being_filled() || volume.attached_to.is_some_and(goes_with))
+            || self.vm_with_firmware_in(volume).is_some()
+            || volume.is_being_filled())
+    }
+
+    /// Returns whether an active plan backs a source up to a target that this pool may write to.
+    #[must_use]
+    pub fn is_planned(&self, source: BackupSource) -> bool {
+        let is_active = |plan: &&BackupPlan| {
+            !plan.paused && plan.target.is_some_and(|it| self.check_target_owned(it).is_ok())
+        };
+        self.backup_plans.values().filter(is_active).any(|plan| self.plan_selects(plan, source))
+    }
+
+    /// Returns the VMs, the volumes without a VM and the templates that hold users' data.
+    pub fn user_sources(&self) -> impl Iterator<Item = BackupSource> {
+        let vms =
+            self.vms.keys().filter(|id| !self.temporary_vms.contains(id)).copied().map(BackupSource::Vm);
+        let volumes = self
+            .volumes
+            .values()
+            .filter(|it| it.attached_to.is_none() && self.has_user_data(it) && !self.is_old_root(it));
+        let templates = self.templates.values().filter(|it| it.expires_ms.is_none());
+        vms.chain(volumes.map(|it| BackupSource::Volume(it.id)))
+            .chain(templates.map(|it| BackupSource::Template(it.id)))
     }
 }
 
@@ -134,9 +170,17 @@ impl Change<'_> {
             |source| !plan.paused && plan.target == old.target && self.state.plan_selects(&plan, source);
         let pending = old.pending.into_iter().filter(|source| goes_on(*source)).collect();
         let failures = old.failures.into_iter().filter(|(source, _)| goes_on(*source)).collect();
-        self.state
-            .backup_plans
-            .insert(id, BackupPlan { last_ms: old.last_ms, label: old.label, pending, failures, ..plan });
+        self.state.backup_plans.insert(
+            id,
+            BackupPlan {
+                last_ms: old.last_ms,
+                label: old.label,
+                pending,
+                failures,
+                former: old.former,
+                ..plan
+            },
+        );
         self.drop_unplanned_jobs(id)?;
         self.plan_event(id, &format!("changed by {}", self.principal))
     }
@@ -150,6 +194,7 @@ impl Change<'_> {
     /// Cancels the waiting jobs that a plan no longer wants. Running ones continue, but are not retried for ever.
     fn drop_unplanned_jobs(&mut self, id: BackupPlanId) -> Result<(), Rejection> {
         let state = self.state.clone();
+        self.end_jobs(|job| state.is_unwanted_copy(job), &TaskState::Cancelled)?;
         let is_wanted = |job: &BackupJob| {
             state
                 .backup_repository(&job.repository)
@@ -174,10 +219,11 @@ impl Change<'_> {
         name: &str,
         settings: &PlanSettings,
     ) -> Result<BackupPlan, Rejection> {
-        let PlanSettings { target, selection, schedule, timezone, keep, test_days, paused } =
+        let PlanSettings { target, selection, schedule, timezone, keep, test_days, paused, copy } =
             settings.clone();
         let object = &format!("backup plan {name}");
         self.check_selection(object, &selection)?;
+        self.check_copy(object, settings)?;
         match &schedule {
             Schedule::Every { ms } => require(
                 INTERVAL_MS.contains(ms),
@@ -220,6 +266,8 @@ impl Change<'_> {
             pending: Vec::new(),
             label: String::new(),
             failures: Vec::new(),
+            copy,
+            former: Vec::new(),
         };
         if let Some(target) = target.filter(|_| !paused) {
             self.state.check_target_owned(target)?;
@@ -228,8 +276,22 @@ impl Change<'_> {
         Ok(plan)
     }
 
+    fn check_copy(&self, object: &str, settings: &PlanSettings) -> Result<(), Rejection> {
+        let Some(copy) = settings.copy else { return Ok(()) };
+        self.state.backup_target(copy.target)?;
+        require(
+            settings.target.is_some_and(|it| it != copy.target),
+            object,
+            "copies need two different targets",
+        )?;
+        let rule = format!("it must keep fewer than {BACKUPS_PER_REPOSITORY_MAX} copies");
+        require(copy.keep.total() < BACKUPS_PER_REPOSITORY_MAX as u64, object, &rule)?;
+        if settings.paused { Ok(()) } else { self.state.check_target_owned(copy.target) }
+    }
+
     fn check_selection(&self, object: &str, selection: &Selection) -> Result<(), Rejection> {
-        let Selection { all, vms, groups, volumes, except, selector } = selection;
+        let Selection { all, vms, groups, volumes, except, selector, everything } = selection;
+        require(*all || !everything, object, "`everything` includes `all`")?;
         let named = vms.len() + groups.len() + volumes.len();
         require(
             *all || named > 0 || !selector.is_empty(),

@@ -5,6 +5,7 @@
 
 use super::targets::is_drained;
 use crate::{
+    features::Feature,
     limits::{BACKUP_JOBS_PER_HOST_MAX, BACKUP_JOBS_PER_TARGET_MAX},
     state::{
         BackupJob, BackupSource, BackupTask, Desired, JobOrigin, PoolState, Replacement, Task, TaskKind,
@@ -24,6 +25,7 @@ pub(crate) enum JobStep {
     /// Take the job from a drained host.
     Move,
     Retry(String),
+    AwaitTarget(String),
     Fail(String),
     /// Stop the VM that is being replaced, or take its place.
     Replace,
@@ -45,15 +47,25 @@ fn is_restore(job: &BackupJob) -> bool {
 
 fn exclude_each_other(one: &BackupJob, other: &BackupJob) -> bool {
     let kinds = [one.work.kind(), other.work.kind()];
-    one.repository == other.repository
-        && (kinds.contains(&BackupTask::Prune) || !kinds.contains(&BackupTask::Restore))
+    let copies = one.copies_from(&other.repository) || other.copies_from(&one.repository);
+    (copies && (kinds.contains(&BackupTask::Prune) || kinds.contains(&BackupTask::Delete)))
+        || (one.repository == other.repository
+            && (kinds.contains(&BackupTask::Prune) || !kinds.contains(&BackupTask::Restore)))
 }
 
 impl PoolState {
     pub(crate) fn backup_load(&self, now_ms: u64) -> Load<'_> {
         // A job that has failed reserves no slot, so that failing jobs can't keep the others from starting.
         let counts = |job: &&BackupJob| job.is_working() || (job.capture.is_some() && job.failure.is_none());
-        Load { now_ms, jobs: self.backup_jobs.values().filter(counts).collect() }
+        Load {
+            now_ms,
+            jobs: self.backup_jobs.values().filter(counts).filter(|job| !self.is_booting(job)).collect(),
+        }
+    }
+
+    /// Returns whether a test restore only waits for its guest, and so needs neither its repository nor a slot.
+    pub(crate) fn is_booting(&self, job: &BackupJob) -> bool {
+        job.test_vm.is_some() && self.has_feature(Feature::CompleteRestores)
     }
 
     pub(crate) fn next_job_step(&self, job: &BackupJob, load: &Load<'_>) -> JobStep {
@@ -78,8 +90,11 @@ impl PoolState {
         if job.is_paused(load.now_ms) {
             return JobStep::Wait(None);
         }
-        match self.hosts_for_target(job.repository.target) {
+        match self.hosts_for_job(job) {
             Ok(hosts) => self.step_of_queued(job, &hosts, load),
+            Err(problem) if is_restore(job) && self.has_feature(Feature::CompleteRestores) => {
+                JobStep::AwaitTarget(problem.to_string())
+            }
             Err(problem) if job.origin == JobOrigin::User => JobStep::Fail(problem.to_string()),
             Err(problem) => JobStep::Retry(problem.to_string()),
         }
@@ -92,8 +107,7 @@ impl PoolState {
         if job.test_vm.is_some_and(|vm| !self.vms.contains(&vm)) {
             return JobStep::Fail("the test VM was deleted".to_owned());
         }
-        let has_better =
-            || self.hosts_for_target(job.repository.target).is_ok_and(|hosts| !hosts.contains(&id));
+        let has_better = || self.hosts_for_job(job).is_ok_and(|hosts| !hosts.contains(&id));
         if is_drained(host) && has_better() { JobStep::Move } else { JobStep::Wait(None) }
     }
 
@@ -156,7 +170,7 @@ impl PoolState {
         let (vm, volumes): (_, Vec<VolumeId>) = match source {
             BackupSource::Vm(id) => (Some(id), self.vms.get(&id)?.running_spec().volumes().collect()),
             BackupSource::Volume(id) => (self.volumes.get(&id)?.attached_to, vec![id]),
-            BackupSource::Pool => return None,
+            BackupSource::Pool | BackupSource::Template(_) => return None,
         };
         if let Some(volume) =
             volumes.iter().filter_map(|id| self.volumes.get(id)).find(|it| it.rewriting.is_some())
@@ -185,6 +199,9 @@ impl PoolState {
         let Some(failure) = job.failure.as_ref().filter(|_| job.replacement.is_none()) else {
             return obstacle;
         };
+        if failure.waits > 0 {
+            return obstacle.or_else(|| Some(failure.problem.clone()));
+        }
         let next = obstacle
             .unwrap_or_else(|| format!("the next follows after a pause of {} s", failure.pause_ms / 1000));
         Some(format!("attempt {} failed: {}; {next}", failure.count, failure.problem))

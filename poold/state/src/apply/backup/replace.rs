@@ -6,10 +6,13 @@
 use crate::{
     apply::Change,
     rejection::{BackupRejection, Rejection},
-    state::{BackupSource, Desired, EventKind, Group, NicSpec, Replacement, StopMode, TaskState, Vm, VmSpec},
+    state::{
+        BackupSource, BackupWork, Desired, EventKind, Group, NicSpec, Replacement, StopMode, TaskState, Vm,
+        VmSpec,
+    },
 };
 use std::collections::BTreeMap;
-use types::{MacAddress, TaskId, VmId};
+use types::{MacAddress, TaskId, VmId, VolumeId, labels::is_claim};
 
 /// Makes cloud-init rewrite a generated network configuration if the NICs no longer have the addresses `before`.
 pub(super) fn note_new_macs(vm: &mut Vm, before: &[Option<MacAddress>]) {
@@ -50,7 +53,7 @@ fn exchange_addresses(old: &mut VmSpec, new: &mut VmSpec, macs: &[Option<MacAddr
 
 impl Change<'_> {
     pub(super) fn step_replacement(&mut self, task: TaskId) -> Result<(), Rejection> {
-        let Replacement { old, new, name, macs } =
+        let Replacement { old, new, name, macs, volumes } =
             self.job_mut(task)?.replacement.clone().ok_or(BackupRejection::NotDue)?;
         let before = self.state.vms.get(&old).cloned();
         if !self.state.is_vm_name_free(&name) && before.as_ref().is_none_or(|vm| vm.name != name) {
@@ -59,6 +62,12 @@ impl Change<'_> {
         if before.as_ref().is_some_and(|vm| vm.placement.is_some()) {
             return self.stop_vm(old, StopMode::Clean).map(drop);
         }
+        let job = self.job_mut(task)?.clone();
+        let is_lost =
+            matches!(&job.work, BackupWork::Restore { options, .. } if self.state.replaces_lost(options));
+        // The disks have their present metadata only until they are relabelled.
+        let returned = self.return_volumes(task, &volumes, Some(old))?;
+        let was_present = before.is_some();
         let retired_name = self.state.free_vm_name(&name, "old");
         let index = self.index;
         let owners =
@@ -67,7 +76,9 @@ impl Change<'_> {
         restored.name = name;
         if let Some(mut retired) = before {
             let own_macs: Vec<_> = retired.spec.nics.iter().map(|nic| nic.mac).collect();
-            exchange_addresses(&mut retired.spec, &mut restored.spec, &macs);
+            if !is_lost {
+                exchange_addresses(&mut retired.spec, &mut restored.spec, &macs);
+            }
             note_new_macs(&mut retired, &own_macs);
             // The retired VM keeps only its owners, so that plans and bulk actions no longer select it.
             restored.metadata = std::mem::replace(&mut retired.metadata, owners.into());
@@ -84,11 +95,19 @@ impl Change<'_> {
                 .vms
                 .insert(old, Vm { name: retired_name, desired: Desired::Stopped, problem: None, ..retired });
             self.hand_over(old, new)?;
-            self.relabel_own_disks(old)?;
-            self.relabel_own_disks(new)?;
+            self.relabel_own_disks(old, &[])?;
+            self.relabel_own_disks(new, &returned)?;
         }
         note_new_macs(self.vm_mut(new)?, &macs);
         self.state.temporary_vms.remove(&new);
+        if is_lost {
+            self.discard_lost(task, BackupSource::Vm(old), &returned);
+        } else if !volumes.is_empty() {
+            match was_present {
+                true => self.move_later_claims(task, old, new)?,
+                false => self.rejoin(BackupSource::Vm(new), &job.repository.path)?,
+            }
+        }
         self.end_job(task, TaskState::Done)
     }
 
@@ -107,9 +126,41 @@ impl Change<'_> {
             .try_for_each(|key| self.set_source(key, Some(BackupSource::Vm(new))))
     }
 
-    fn relabel_own_disks(&mut self, vm: VmId) -> Result<(), Rejection> {
+    /// Moves the Kubernetes claims that were attached after the backup, since Kubernetes expects them on the node.
+    fn move_later_claims(&mut self, task: TaskId, old: VmId, new: VmId) -> Result<(), Rejection> {
+        let claims =
+            self.state.disks_of(self.state.vm(old)?).filter(|it| is_claim(&it.name, &it.metadata.labels));
+        for (id, name) in claims.map(|it| (it.id, it.name.clone())).collect::<Vec<_>>() {
+            let model = self.state.vm(old)?.spec.disk_model(id);
+            let moved = self
+                .attempt(|it| it.edit_spec(old, |spec| spec.disks.retain(|disk| disk.volume != id)))
+                .and_then(|()| {
+                    self.attempt(|it| {
+                        it.edit_spec(new, |spec| {
+                            spec.disks.push(id.into());
+                            spec.pc.iter_mut().for_each(|pc| _ = pc.disk_models.insert(id, model));
+                        })
+                    })
+                });
+            if let Err(problem) = moved {
+                self.note_in_task(
+                    task,
+                    &format!("volume {name} could not move to the restored VM: {problem}"),
+                );
+            }
+        }
+        Ok(())
+    }
+
+    fn relabel_own_disks(&mut self, vm: VmId, except: &[VolumeId]) -> Result<(), Rejection> {
         let vm = self.state.vm(vm)?.clone();
-        for disk in self.state.own_disks(&vm).map(|disk| disk.id).collect::<Vec<_>>() {
+        for disk in self
+            .state
+            .own_disks(&vm)
+            .map(|disk| disk.id)
+            .filter(|id| !except.contains(id))
+            .collect::<Vec<_>>()
+        {
             self.volume_mut(disk)?.metadata.labels.clone_from(&vm.metadata.labels);
         }
         Ok(())

@@ -3,8 +3,9 @@
 use super::jobs::ended;
 use crate::{
     apply::{Change, truncate_text},
+    features::Feature,
     rejection::Rejection,
-    state::{BackupBase, BackupWork, JobAttempt, RepositoryKey, TaskState},
+    state::{BackupBase, BackupJob, BackupWork, JobAttempt, RepositoryKey, TaskState},
 };
 use std::collections::BTreeSet;
 use types::backup::BackupId;
@@ -55,19 +56,42 @@ impl Change<'_> {
         if *read_all || unlisted_changes > 0 {
             (repository.read_all_ms, repository.unlisted_changes) = (saved_ms, unlisted_changes);
         }
-        let may_go = |id: &BackupId| *id != backup && repository.missing.is_empty();
-        let backups: Vec<BackupId> = expired.iter().copied().filter(may_go).collect();
+        let backups = self.deletable(key, expired.iter().filter(|id| **id != backup))?;
         self.keep_as_base(key, BackupBase { backup, disks: capture.disks, saved_ms })?;
         // A waiting job must not save its older snapshot as the newest backup.
         for other in self.state.backup_jobs.clone().values().filter(|other| other.repository == *key) {
             self.release_capture(other.task)?;
         }
         self.repository_event(key, &format!("backup {backup} saved"))?;
+        self.follow_planned_backup(&job)?;
+        self.apply_retention(&job, backups)
+    }
+
+    /// Returns the expired backups that no job needs, or none while backups are missing.
+    pub(super) fn deletable<'a>(
+        &self,
+        key: &RepositoryKey,
+        expired: impl Iterator<Item = &'a BackupId>,
+    ) -> Result<Vec<BackupId>, Rejection> {
+        let is_complete = self.state.backup_repository(key)?.missing.is_empty();
+        let is_needed = |id| {
+            self.state.has_feature(Feature::CompleteRestores)
+                && self.state.backup_jobs.values().any(|job| job.needs(key, id))
+        };
+        Ok(expired.copied().filter(|id| is_complete && !is_needed(*id)).collect())
+    }
+
+    /// Completes a job, or lets it delete `backups` first.
+    pub(super) fn apply_retention(
+        &mut self,
+        job: &BackupJob,
+        backups: Vec<BackupId>,
+    ) -> Result<(), Rejection> {
         if backups.is_empty() {
-            return self.complete_job(&job);
+            return self.complete_job(job);
         }
-        self.record_result(&job, None)?;
-        self.forget_backups(key, &backups)?;
+        self.record_result(job, None)?;
+        self.forget_backups(&job.repository, &backups)?;
         self.job_mut(job.task)?.work = BackupWork::Delete { backups };
         Ok(())
     }
@@ -91,7 +115,9 @@ impl Change<'_> {
 
     pub(super) fn backups_deleted(&mut self, attempt: JobAttempt, last_ms: u64) -> Result<(), Rejection> {
         let job = self.running_job(attempt)?;
-        let BackupWork::Delete { .. } = job.work else { return Err(ended(attempt)) };
+        let (BackupWork::Delete { .. } | BackupWork::Forget { .. }) = job.work else {
+            return Err(ended(attempt));
+        };
         let repository = self.repository_mut(&job.repository)?;
         repository.last_ms = last_ms;
         if last_ms == 0 {

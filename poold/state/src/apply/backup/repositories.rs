@@ -40,11 +40,16 @@ impl PoolState {
         self.repositories_of(source).find(|repository| repository.key.target == target)
     }
 
-    pub(crate) fn source_name(&self, source: BackupSource) -> Result<&str, Rejection> {
+    /// Returns the name of a source.
+    ///
+    /// # Errors
+    /// Fails if it does not exist.
+    pub fn source_name(&self, source: BackupSource) -> Result<&str, Rejection> {
         Ok(match source {
             BackupSource::Vm(id) => &self.vm(id)?.name,
             BackupSource::Volume(id) => &self.volume(id)?.name,
             BackupSource::Pool => &self.settings.name,
+            BackupSource::Template(id) => &self.template(id)?.name,
         })
     }
 
@@ -61,15 +66,36 @@ impl PoolState {
         format!("vms/{}-", self.settings.pool_id.chars().take(POOL_DIGITS).collect::<String>())
     }
 
-    fn source_at(&self, path: &str) -> Option<BackupSource> {
-        let id = path.strip_prefix(&self.path_prefix())?;
-        match id.parse() {
-            Ok(id) => self
-                .vms
-                .values()
-                .find(|vm| vm.backed_up_as.unwrap_or(vm.id) == id)
-                .map(|vm| BackupSource::Vm(vm.id)),
-            Err(_) => id.parse().ok().filter(|id| self.volumes.contains(id)).map(BackupSource::Volume),
+    /// Returns the path that a source's repository has on any target.
+    #[must_use]
+    pub fn backup_path(&self, source: BackupSource) -> String {
+        let original = match source {
+            BackupSource::Vm(id) => self.vms.get(&id).and_then(|it| it.backed_up_as).map(BackupSource::Vm),
+            BackupSource::Volume(id) => {
+                self.volumes.get(&id).and_then(|it| it.backed_up_as).map(BackupSource::Volume)
+            }
+            BackupSource::Template(_) => None,
+            BackupSource::Pool => return source.to_string(),
+        };
+        format!("{}{}", self.path_prefix(), original.unwrap_or(source))
+    }
+
+    /// Returns the ID in the path of one of this pool's repositories.
+    pub(super) fn id_in<T: std::str::FromStr>(&self, path: &str) -> Option<T> {
+        path.strip_prefix(&self.path_prefix())?.parse().ok()
+    }
+
+    /// Returns the object whose repositories have this path.
+    #[must_use]
+    pub fn source_at(&self, path: &str) -> Option<BackupSource> {
+        if let Some(id) = self.id_in(path) {
+            let vm = self.vms.values().find(|it| it.backed_up_as.unwrap_or(it.id) == id)?;
+            Some(BackupSource::Vm(vm.id))
+        } else if let Some(id) = self.id_in(path) {
+            let volume = self.volumes.values().find(|it| it.backed_up_as.unwrap_or(it.id) == id)?;
+            Some(BackupSource::Volume(volume.id))
+        } else {
+            self.id_in(path).filter(|id| self.templates.contains(id)).map(BackupSource::Template)
         }
     }
 }
@@ -88,13 +114,7 @@ impl Change<'_> {
         if let Some(known) = self.state.repository_of(source, target) {
             return Ok(known.key.clone());
         }
-        let prefix = self.state.path_prefix();
-        let path = match source {
-            BackupSource::Vm(id) => format!("{prefix}{}", self.state.vm(id)?.backed_up_as.unwrap_or(id)),
-            BackupSource::Volume(id) => format!("{prefix}{id}"),
-            BackupSource::Pool => source.to_string(),
-        };
-        let key = RepositoryKey { target, path };
+        let key = RepositoryKey { target, path: self.state.backup_path(source) };
         if !self.state.backup_repositories.contains(&key) {
             self.add_repository(BackupRepository::new(
                 key.clone(),
@@ -161,6 +181,7 @@ impl Change<'_> {
         if let BackupSource::Vm(vm) = source {
             self.state.temporary_vms.remove(&vm);
         }
+        self.remember_in_plans(source)?;
         self.replace_in_plans(source, None)?;
         self.source_keys(source).iter().try_for_each(|key| self.set_source(key, None))
     }
@@ -213,6 +234,7 @@ impl Change<'_> {
             self.release_base(key)?;
             let repository = self.repository_mut(key)?;
             repository.backups.clear();
+            repository.volumes = None;
             repository.missing.clear();
             // The verification lists the backups again.
             repository.upkeep.verify_ms = 0;

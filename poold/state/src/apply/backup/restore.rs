@@ -1,23 +1,28 @@
 //! Creates the VM or volume of a restore in one entry, and discards temporary VMs.
 
-use super::{jobs::ended, replace::note_new_macs, require};
+use super::{free_name, jobs::ended, replace::note_new_macs, require};
 use crate::{
-    apply::{Change, check_name, check_object_limit},
-    command::{CreateVm, ImportedDisk, RestoredVm, TransferEnd},
+    apply::{Change, check_name, check_object_limit, find_mut},
+    command::{CreateVm, ImportedDisk, RestoreDetails, RestoredVm, SavedTemplate, TransferEnd},
     entry::Seed,
+    features::Feature,
     limits::VMS_MAX,
     rejection::{BackupRejection, ObjectKind, Rejection, VmRejection},
     state::{
-        BackupJob, BackupWork, Desired, HaPolicy, JobAttempt, NicSpec, PoolState, Replacement,
-        RestoreOptions, StopMode, VmSpec,
+        BackupJob, BackupSource, BackupWork, Desired, DiskProvisioning, HaPolicy, JobAttempt, Metadata,
+        NewTemplate, NicSpec, PoolState, Product, Provisioning, Replacement, RestoreOptions, StopMode,
+        TaskKind, VmSpec,
     },
 };
 use std::net::Ipv4Addr;
-use types::{ByteCount, VmId, VolumeId, backup::BackupContent, limits::NAME_BYTES_MAX};
+use types::{ByteCount, VmId, VolumeId, backup::BackupContent};
 
-/// Appends a suffix to a name, which is shortened if the result would be too long.
-pub(super) fn with_suffix(name: &str, suffix: &str) -> String {
-    format!("{}-{suffix}", &name[..name.floor_char_boundary(NAME_BYTES_MAX.saturating_sub(suffix.len() + 1))])
+fn restored_kind(content: BackupContent, options: &RestoreOptions) -> ObjectKind {
+    match (content, &options.folder) {
+        (BackupContent::Vm, None) => ObjectKind::Vm,
+        (BackupContent::Template, None) => ObjectKind::Template,
+        _ => ObjectKind::Volume,
+    }
 }
 
 impl PoolState {
@@ -27,15 +32,13 @@ impl PoolState {
     /// Returns the rejection that the restore would meet.
     pub fn check_restore(
         &self,
+        content: BackupContent,
         options: &RestoreOptions,
         vm: Option<&RestoredVm>,
         sizes: &[ByteCount],
     ) -> Result<(), Rejection> {
         if !options.name.is_empty() {
-            self.check_restored_name(
-                if vm.is_some() { ObjectKind::Vm } else { ObjectKind::Volume },
-                options,
-            )?;
+            self.check_restored_name(content, options)?;
         }
         let (state, seed) = (&mut self.clone(), &Seed([0; 32]));
         let mut change = Change {
@@ -60,6 +63,7 @@ impl PoolState {
         let Some(vm) = vm else { return Ok(()) };
         check_object_limit(ObjectKind::Vm, self.vms.len(), VMS_MAX)?;
         change.store_seed_texts(&vm.seed_texts)?;
+        change.free_addresses_of_lost(options)?;
         change.checked_spec(VmId(change.index), &self.restored_spec(vm, &disks)).map(drop)
     }
 
@@ -69,23 +73,32 @@ impl PoolState {
         content: BackupContent,
         options: &RestoreOptions,
     ) -> Result<(), Rejection> {
-        let kind = if content == BackupContent::Vm && options.folder.is_none() {
-            ObjectKind::Vm
-        } else {
-            ObjectKind::Volume
-        };
-        self.check_restored_name(kind, options)?;
+        let kind = restored_kind(content, options);
+        self.check_restored_name(content, options)?;
         let collides = |job: &&BackupJob| match &job.work {
-            BackupWork::Restore { options: other, .. } => other.name == options.name,
+            BackupWork::Restore { options: other, .. } => {
+                other.name == options.name
+                    && (!options.discard_lost
+                        || self
+                            .backup_repository(&job.repository)
+                            .is_ok_and(|it| restored_kind(it.content, other) == kind))
+            }
             _ => false,
         };
         let Some(job) = self.backup_jobs.values().find(collides) else { return Ok(()) };
         Err(BackupRejection::Busy { object: format!("{kind} {}", options.name), task: job.task }.into())
     }
 
-    fn check_restored_name(&self, kind: ObjectKind, options: &RestoreOptions) -> Result<(), Rejection> {
+    fn check_restored_name(&self, content: BackupContent, options: &RestoreOptions) -> Result<(), Rejection> {
+        let kind = restored_kind(content, options);
+        if kind == ObjectKind::Template {
+            let others = self.templates.values().filter(|it| !self.is_lost(BackupSource::Template(it.id)));
+            return check_name(kind, &options.name, others.map(|it| it.name.as_str()));
+        }
         if kind == ObjectKind::Volume {
-            check_name(kind, &options.name, self.volumes.values().map(|volume| volume.name.as_str()))?;
+            options.replace_volume.map_or(Ok(()), |old| self.check_replaceable(old))?;
+            let others = self.volumes.values().filter(|it| Some(it.id) != options.replace_volume);
+            check_name(kind, &options.name, others.map(|volume| volume.name.as_str()))?;
             return require(
                 options.replace.is_none(),
                 &format!("volume {}", options.name),
@@ -94,7 +107,7 @@ impl PoolState {
         }
         if let Some(old) = options.replace.and_then(|old| self.vms.get(&old)) {
             self.check_not_temporary(old.id)?;
-            if old.is_suspended() {
+            if old.is_suspended() && !self.replaces_lost(options) {
                 return Err(VmRejection::Suspended { vm: old.name.clone() }.into());
             }
         }
@@ -120,13 +133,8 @@ impl PoolState {
         self.vms.values().map(|vm| vm.name.as_str()).chain(self.pending_vm_names()).all(|other| other != name)
     }
 
-    /// Returns `NAME-SUFFIX`, or else the first free name of `NAME-SUFFIX-2` and so on.
     pub(super) fn free_vm_name(&self, name: &str, suffix: &str) -> String {
-        let numbered = (2..u32::MAX).map(|number| with_suffix(name, &format!("{suffix}-{number}")));
-        std::iter::once(with_suffix(name, suffix))
-            .chain(numbered)
-            .find(|name| self.is_vm_name_free(name))
-            .unwrap_or_default()
+        free_name(name, suffix, |name| self.is_vm_name_free(name))
     }
 
     fn restored_spec(&self, vm: &RestoredVm, disks: &[VolumeId]) -> VmSpec {
@@ -161,29 +169,43 @@ impl Change<'_> {
         attempt: JobAttempt,
         disks: &[ImportedDisk],
         vm: Option<&RestoredVm>,
+        details: &RestoreDetails,
     ) -> Result<(), Rejection> {
         let job = self.running_job(attempt)?;
         for disk in disks.iter().chain(vm.and_then(|vm| vm.firmware.as_ref())) {
             self.end_transfer_session_by_key(disk.volume, disk.key, &TransferEnd::Done)?;
         }
         let disks: Vec<VolumeId> = disks.iter().map(|disk| disk.volume).collect();
-        match (&job.work, vm) {
-            (BackupWork::Restore { .. }, None) => self.complete_job(&job),
-            (BackupWork::Restore { options, .. }, Some(vm)) => {
+        details.notes.iter().for_each(|note| self.note_in_task(job.task, note));
+        match (&job.work, vm, &details.template) {
+            (BackupWork::Restore { options, .. }, None, _) => self.finish_volume(&job, options, details),
+            (BackupWork::Restore { options, .. }, Some(vm), Some(template)) => {
+                self.provision_restored(&job, &options.name, (&vm.spec, template), &disks)
+            }
+            (BackupWork::Restore { options, .. }, Some(vm), None) => {
                 let macs: Vec<_> = vm.spec.nics.iter().map(|nic| nic.mac).collect();
+                let volumes = if options.is_original { details.volumes.clone() } else { Vec::new() };
                 let Some(old) = options.replace else {
                     let new = self.create_restored(options.name.clone(), vm, &disks)?;
                     note_new_macs(self.vm_mut(new)?, &macs);
+                    self.label_as_copies(job.task, details)?;
+                    self.return_volumes(job.task, &volumes, None)?;
+                    if options.is_original {
+                        self.rejoin(BackupSource::Vm(new), &job.repository.path)?;
+                        self.rejoin_plan(&job, BackupSource::Vm(new), details.plan)?;
+                    }
                     return self.complete_job(&job);
                 };
+                self.free_addresses_of_lost(options)?;
                 let new =
                     self.create_restored(self.state.free_vm_name(&options.name, "restored"), vm, &disks)?;
+                self.label_as_copies(job.task, details)?;
                 self.state.temporary_vms.insert(new, job.task);
                 self.job_mut(job.task)?.replacement =
-                    Some(Replacement { old, new, name: options.name.clone(), macs });
+                    Some(Replacement { old, new, name: options.name.clone(), macs, volumes });
                 self.set_job_host(job.task, None)
             }
-            (BackupWork::Test { .. }, Some(vm)) if job.test_vm.is_none() => {
+            (BackupWork::Test { .. }, Some(vm), _) if job.test_vm.is_none() => {
                 let mut vm = vm.clone();
                 (vm.spec.ha, vm.spec.nics) = (HaPolicy::None, Vec::new());
                 let new = self.create_restored(
@@ -191,6 +213,15 @@ impl Change<'_> {
                     &vm,
                     &disks,
                 )?;
+                self.label_as_copies(job.task, details)?;
+                if self.state.has_feature(Feature::CompleteRestores) {
+                    let task = self.state.task(job.task)?;
+                    let description = format!(
+                        "Test restore of {}; the pool deletes it when {} ends.",
+                        task.object, task.id
+                    );
+                    self.vm_mut(new)?.metadata = Metadata { description, ..task.metadata.clone() };
+                }
                 self.start_vm(new, None)?;
                 self.state.temporary_vms.insert(new, job.task);
                 self.job_mut(job.task)?.test_vm = Some(new);
@@ -198,6 +229,49 @@ impl Change<'_> {
             }
             _ => Err(ended(attempt)),
         }
+    }
+
+    /// Lets the task of a restore continue as the creation of a template.
+    fn provision_restored(
+        &mut self,
+        job: &BackupJob,
+        name: &str,
+        (spec, saved): (&VmSpec, &SavedTemplate),
+        disks: &[VolumeId],
+    ) -> Result<(), Rejection> {
+        let present = self.state.templates.values().find(|it| it.name == name).map(|it| it.id);
+        if let Some(id) = present {
+            require(
+                self.state.is_lost(BackupSource::Template(id)),
+                &format!("template {name}"),
+                "it was created during the restore",
+            )?;
+            self.delete_template(id, None)?;
+        }
+        let SavedTemplate { number, user, source } = saved.clone();
+        let template = self.checked_template(&NewTemplate {
+            name: name.to_owned(),
+            user,
+            spec: spec.clone(),
+            source,
+            automatic: false,
+        })?;
+        for disk in disks {
+            self.state.template_disks.insert(*disk, name.to_owned());
+        }
+        let disks = disks
+            .iter()
+            .map(|disk| DiskProvisioning { volume: Some(*disk), ..DiskProvisioning::default() })
+            .collect();
+        let product = Product::Template(Box::new(template));
+        self.set_job_host(job.task, None)?;
+        self.state.backup_jobs.remove(&job.task);
+        self.state
+            .provisionings
+            .insert(job.task, Provisioning { task: job.task, product, disks, version: Some(number) });
+        let task = find_mut(&mut self.state.tasks, &job.task, ObjectKind::Task)?;
+        (task.kind, task.object) = (TaskKind::TemplateCreate, format!("template {name}"));
+        Ok(())
     }
 
     /// Creates a VM with the addresses of its backup, as far as they are free.

@@ -31,7 +31,17 @@ impl PoolState {
             SnapshotPurpose::Capture(task) => {
                 self.backup_jobs.get(&task).is_some_and(|job| job.host.is_some())
             }
-            _ => false,
+            _ => {
+                self.template_disks.contains(&volume.id)
+                    && self.backup_jobs.values().any(|job| {
+                        job.host.is_some()
+                            && job
+                                .capture
+                                .iter()
+                                .flat_map(|it| &it.disks)
+                                .any(|it| it.snapshot == snapshot.id)
+                    })
+            }
         };
         !self.backup_jobs.is_empty() && self.snapshots_of(volume.id).any(is_read)
     }
@@ -113,6 +123,15 @@ impl Change<'_> {
                 self.state.check_available(self.state.volume(volume)?)?;
                 self.take_snapshot_for(volume, &name, purpose)?;
             }
+            // A template's snapshots never change, so they are read directly.
+            Some(BackupSource::Template(id)) => {
+                let version = self.state.template(id)?.newest();
+                let disk = |id: &SnapshotId| {
+                    Ok(BackedUpDisk { volume: self.state.snapshot(*id)?.volume, snapshot: *id })
+                };
+                let disks = version.disks.iter().map(disk).collect::<Result<_, Rejection>>()?;
+                return self.set_capture(job.task, disks, Some(version.spec.clone()), None);
+            }
             Some(BackupSource::Pool) | None => return self.set_capture(job.task, Vec::new(), None, None),
         }
         self.job_mut(job.task)?.snapshot_task = Some(TaskId(self.index));
@@ -165,13 +184,16 @@ impl Change<'_> {
         let vm = self.state.volume(volume)?.attached_to.and_then(|vm| self.state.vms.get(&vm));
         let user = vm.filter(|vm| vm.placement.is_some() || vm.is_suspended());
         let not_frozen = user.map(|vm| format!("the volume was backed up without its VM {}", vm.name));
+        let not_frozen = not_frozen.or_else(|| self.state.why_unclean([volume].into_iter()));
         self.set_capture(task, vec![BackedUpDisk { volume, snapshot: id }], None, not_frozen)
     }
 
     /// Replaces a repository's base.
     pub(super) fn keep_as_base(&mut self, key: &RepositoryKey, base: BackupBase) -> Result<(), Rejection> {
         self.release_base(key)?;
-        if base.disks.is_empty() || self.state.is_short_of_room(&base.disks) {
+        if base.disks.iter().all(|disk| self.state.template_disks.contains(&disk.volume))
+            || self.state.is_short_of_room(&base.disks)
+        {
             return base.disks.iter().try_for_each(|disk| self.release_snapshot(disk.snapshot));
         }
         let name = held_name(self.state.backup_target_name(key.target));
@@ -249,7 +271,9 @@ impl Change<'_> {
     }
 
     fn release_snapshot(&mut self, id: SnapshotId) -> Result<(), Rejection> {
-        let Some(snapshot) = self.state.snapshots.get_mut(&id) else { return Ok(()) };
+        let Some(snapshot) = self.state.snapshots.get_mut(&id).filter(|it| it.purpose.is_held()) else {
+            return Ok(());
+        };
         snapshot.name = held_name(id.0);
         match snapshot.state {
             SnapshotState::Taking { .. } => self.abort_snapshot(id, TaskState::Cancelled)?,

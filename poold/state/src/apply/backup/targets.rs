@@ -8,7 +8,7 @@ use crate::{
     rejection::{BackupRejection, ObjectKind, Rejection},
     state::{
         BackupJob, BackupTarget, BackupTask, EventKind, Host, HostMaintenance, PoolState, RepositoryKey,
-        TaskState,
+        TargetClaim, TaskState,
     },
 };
 use types::{
@@ -50,7 +50,9 @@ impl PoolState {
     #[must_use]
     pub fn backup_rate(&self, target: BackupTargetId) -> u64 {
         let uploads = |job: &&BackupJob| {
-            job.repository.target == target && job.host.is_some() && job.work.kind() == BackupTask::Run
+            job.repository.target == target
+                && job.host.is_some()
+                && matches!(job.work.kind(), BackupTask::Run | BackupTask::Copy)
         };
         let runs = self.backup_jobs.values().filter(uploads).count().max(1) as u64;
         self.backup_targets.get(&target).map_or(0, |target| target.bytes_per_s_max.div_ceil(runs))
@@ -113,6 +115,7 @@ impl Change<'_> {
                 .collect(),
             created_ms: self.time_ms,
             was_taken: false,
+            claim: None,
         };
         self.state.backup_targets.insert(id, target);
         self.target_event(id, format!("added by {}", self.principal));
@@ -141,7 +144,7 @@ impl Change<'_> {
 
     pub(super) fn remove_target(&mut self, id: BackupTargetId) -> Result<(), Rejection> {
         let object = format!("backup target {}", self.state.backup_target(id)?.name);
-        self.state.check_no_plan_uses(object, |plan| plan.target == Some(id))?;
+        self.state.check_no_plan_uses(object, |plan| plan.targets().any(|target| target == id))?;
         self.end_jobs(|job| job.repository.target == id, &TaskState::Cancelled)?;
         for key in self.state.repositories_on(id) {
             self.set_source(&key, None)?;
@@ -152,8 +155,30 @@ impl Change<'_> {
         Ok(())
     }
 
-    pub(super) fn take_over_target(&mut self, id: BackupTargetId) -> Result<(), Rejection> {
+    pub(super) fn move_target(&mut self, id: BackupTargetId, location: &Location) -> Result<(), Rejection> {
         let target = self.target_mut(id)?;
+        check_location(&target.name, location)?;
+        target.location = location.clone();
+        target.hosts.clear();
+        self.target_event(id, format!("moved to {location} by {}", self.principal));
+        for key in self.state.repositories_on(id) {
+            // The verification finds out whether the new location has everything.
+            self.repository_mut(&key)?.upkeep.verify_ms = 0;
+            let jobs = self.state.backup_jobs.clone();
+            let mut affected = jobs.values().filter(|job| job.repository == key || job.copies_from(&key));
+            affected.try_for_each(|job| self.set_job_host(job.task, None))?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn take_over_target(
+        &mut self,
+        id: BackupTargetId,
+        claim: Option<u64>,
+    ) -> Result<(), Rejection> {
+        let taken_ms = self.time_ms;
+        let target = self.target_mut(id)?;
+        target.claim = claim.map(|revision| TargetClaim { revision, taken_ms }).or(target.claim);
         (target.foreign_owner, target.was_taken) = (None, false);
         self.target_event(id, format!("taken over by {}", self.principal));
         Ok(())

@@ -80,12 +80,7 @@ impl Change<'_> {
                 None => true,
                 Some(root) if root.attached_to.is_some() => vm.running_spec().root() != Some(*id),
                 Some(root) if root.metadata.protected || self.time_ms < *until_ms => false,
-                Some(_) => {
-                    let (before, ordinal) = (self.state.clone(), self.ordinal);
-                    self.delete_volume(*id)
-                        .inspect_err(|_| (*self.state, self.ordinal) = (before, ordinal))
-                        .is_ok()
-                }
+                Some(_) => self.attempt(|change| change.delete_volume(*id)).is_ok(),
             };
             if is_settled {
                 record.old_roots.remove(id);

@@ -10,13 +10,14 @@ use super::volumes::root_size;
 use crate::{
     apply::{Applied, Change, check_range, find_mut},
     command::{SetVm, UpdateContainer},
+    features::Feature,
     limits::CONTAINER_KEEP_MS,
     outcome::Outcome,
     rejection::{ContainerRejection, Field, ObjectKind, Rejection, TemplateRejection, VmRejection},
     spec::{ContainerSpec, VmSpec},
     state::{
         BackupPlan, ContainerUndo, ContainerUpdate, DiskProvisioning, PoolState, Product, Provisioning,
-        StopMode, TaskKind, TaskState, Vm,
+        StopMode, TaskKind, TaskState, Vm, VmSnapshot,
     },
 };
 use types::{
@@ -160,10 +161,37 @@ impl Change<'_> {
         for volume in provisioning.own_volumes() {
             self.volume_mut(volume)?.created_with = Some(vm.id);
         }
-        let until_ms = self.time_ms.saturating_add(CONTAINER_KEEP_MS);
+
         if update.root.is_none() {
             self.configure_like(root, old_root)?;
         }
+        self.switch_container(&vm, &update.to, to)?;
+        self.state.provisionings.remove(&task);
+        self.restart_for_update(vm.id, task)
+    }
+
+    /// Gives a stopped container the root, image and mounts of a snapshot from before an update, if they still exist.
+    pub(crate) fn return_to_root_of(&mut self, snapshot: &VmSnapshot) -> Result<(), Rejection> {
+        let vm = self.state.vm(snapshot.vm)?.clone();
+        let (Some(then), Some(root)) = (&snapshot.container, snapshot.disks.first()) else { return Ok(()) };
+        if !self.state.has_feature(Feature::CompleteRestores)
+            || self.state.old_roots(&vm, &vm.metadata.labels).all(|it| it.id != root.volume)
+        {
+            return Ok(());
+        }
+        let settings = ContainerSpec {
+            image: then.image.clone(),
+            mounts: then.mounts.clone(),
+            ..vm.as_container()?.0.clone()
+        };
+        self.switch_container(&vm, &settings, updated_spec(&vm, &settings, root.volume)?)
+    }
+
+    /// Sets a container's spec, and keeps the present root and settings for an undo.
+    fn switch_container(&mut self, vm: &Vm, settings: &ContainerSpec, to: VmSpec) -> Result<(), Rejection> {
+        let (present, old_root) = vm.as_container()?;
+        let (root, until_ms) =
+            (to.root().unwrap_or(old_root), self.time_ms.saturating_add(CONTAINER_KEEP_MS));
         if root != old_root {
             self.keep_image_of(&vm.spec);
             let old_roots = &mut self.vm_mut(vm.id)?.container.old_roots;
@@ -175,13 +203,19 @@ impl Change<'_> {
             };
             self.state.backup_plans.update(|plan| plan.selection.volumes.contains(&old_root), follow);
         }
-        if to.disks != vm.spec.disks || !present.has_settings_of(&update.to) {
+        if to.disks != vm.spec.disks || !present.has_settings_of(settings) {
             let undo = ContainerUndo { root: old_root, settings: present.clone(), until_ms };
             self.vm_mut(vm.id)?.container.undo = Some(Box::new(undo));
         }
-        self.set_vm(&SetVm { vm: vm.id, name: None, from: vm.spec, to, seed: None, texts: Vec::new() })?;
-        self.state.provisionings.remove(&task);
-        self.restart_for_update(vm.id, task)
+        self.set_vm(&SetVm {
+            vm: vm.id,
+            name: None,
+            from: vm.spec.clone(),
+            to,
+            seed: None,
+            texts: Vec::new(),
+        })
+        .map(drop)
     }
 
     /// Gives a new root disk the size, the limits and the chosen replica count of the old one.

@@ -82,7 +82,7 @@ impl Change<'_> {
     ) -> Result<(), Rejection> {
         // A new object's ID is the index of its entry.
         for object in [Labelled::Vm(VmId(self.index)), Labelled::Template(TemplateId(self.index))] {
-            if self.state.metadata_of(object).is_ok() {
+            if self.state.metadata_of(object).is_ok_and(|(own, _)| own.description.is_empty()) {
                 self.metadata_mut(object)?.clone_from(inherited);
             }
         }
@@ -107,6 +107,11 @@ impl Change<'_> {
         command: &Command,
         inherited: &Metadata,
     ) -> Result<(), Rejection> {
+        // Restored volumes have their own metadata.
+        if matches!(command, Command::Backup(BackupCommand::Restored { details, .. }) if !details.volumes.is_empty())
+        {
+            return Ok(());
+        }
         let mut labelled: Vec<(VolumeId, Labels)> = Vec::new();
         before.volumes.changes(&self.state.volumes, |id, old, new| {
             let Some(new) = new else { return };

@@ -2,6 +2,7 @@
 
 use crate::{
     command::{BackupCommand, Command, ContainerCommand, TemplateCommand, VmCommand, VolumeCommand},
+    features::Feature,
     rejection::{MetadataRejection, Rejection},
     state::{BackupWork, Labelled, PoolState},
 };
@@ -24,7 +25,14 @@ fn at_risk(state: &PoolState, command: &Command) -> Option<Vec<Labelled>> {
         }
         Command::Vm(VmCommand::RevertVm { snapshot, .. }) => {
             let snapshot = state.vm_snapshots.get(snapshot)?;
-            let attached = state.vms.get(&snapshot.vm)?.attached();
+            let vm = state.vms.get(&snapshot.vm)?;
+            let mut attached = vm.attached();
+            // A container gets the disks from before its update back.
+            let is_updated =
+                vm.spec.root().is_some_and(|root| snapshot.disks.iter().all(|it| it.volume != root));
+            if is_updated && state.has_feature(Feature::CompleteRestores) {
+                attached.extend(snapshot.disks.iter().map(|disk| disk.volume));
+            }
             (
                 Some(snapshot.vm),
                 snapshot.disks.iter().map(|disk| disk.volume).filter(|it| attached.contains(it)).collect(),
@@ -44,7 +52,11 @@ fn at_risk(state: &PoolState, command: &Command) -> Option<Vec<Labelled>> {
             (volume.attached_to, vec![volume.id])
         }
         Command::Backup(BackupCommand::StartJob { work: BackupWork::Restore { options, .. }, .. }) => {
-            (options.replace, Vec::new())
+            if state.replaces_lost(options) {
+                return None;
+            }
+            let holder = options.replace_volume.and_then(|id| state.volumes.get(&id)?.attached_to);
+            (options.replace.or(holder), options.replace_volume.into_iter().collect())
         }
         Command::Template(TemplateCommand::DeleteTemplate { template, .. }) => {
             return Some(vec![Labelled::Template(*template)]);

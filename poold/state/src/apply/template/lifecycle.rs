@@ -12,7 +12,7 @@ use crate::{
     rejection::{Field, ObjectKind, Rejection, TemplateRejection, VolumeRejection},
     spec::VmSpec,
     state::{
-        AfterProvisioning, DiskProvisioning, EventKind, NewTemplate, NewVm, PoolState, Product,
+        AfterProvisioning, BackupSource, DiskProvisioning, EventKind, NewTemplate, NewVm, PoolState, Product,
         SnapshotState, TaskKind, TaskState, Template, TemplateVersion, TransferKey, Vm, Volume,
     },
 };
@@ -77,7 +77,12 @@ impl PoolState {
         let provisionings = self.provisionings.values().flat_map(|provisioning| &provisioning.disks);
         let being_made =
             provisionings.flat_map(|disk| disk.volume.into_iter().chain(disk.origin.and_then(volume_of)));
-        let needed: BTreeSet<VolumeId> = kept.chain(being_made).collect();
+        let being_read = self
+            .template_disks
+            .keys()
+            .copied()
+            .filter(|id| self.volumes.get(id).is_some_and(|it| self.is_read_for_backup(it)));
+        let needed: BTreeSet<VolumeId> = kept.chain(being_made).chain(being_read).collect();
         self.template_disks.keys().copied().filter(|disk| !needed.contains(disk)).collect()
     }
 
@@ -140,7 +145,7 @@ impl Change<'_> {
 
     /// Validates a new template and strips the VM-specific settings (NICs, host name, cloud-init seed, UUID, firmware
     /// volume). The template's disks are added later, during provisioning.
-    fn checked_template(&self, new: &NewTemplate) -> Result<NewTemplate, Rejection> {
+    pub(crate) fn checked_template(&self, new: &NewTemplate) -> Result<NewTemplate, Rejection> {
         self.state.check_new_template(new)?;
         let mut spec =
             VmSpec { disks: Vec::new(), nics: Vec::new(), hostname: None, seed: None, ..new.spec.clone() };
@@ -253,6 +258,7 @@ impl Change<'_> {
             template.versions.retain(|other| other.number != version);
         }
         if version.is_none() || template.versions.is_empty() {
+            self.forget_backup_source(BackupSource::Template(id))?;
             self.state.templates.remove(&id);
         }
         let what = version.map_or_else(String::new, |version| format!("version {version} "));

@@ -152,7 +152,7 @@ impl Change<'_> {
         let copies_ms = if kind == TaskKind::TemplateCopy { PLANNED_WORK_MS } else { 0 };
         let ms = self.state.settings.timing.vm_start_ms.saturating_mul(steps).saturating_add(copies_ms);
         let task = self.create_pool_task(kind, object, ms);
-        self.state.provisionings.insert(task, Provisioning { task, product, disks });
+        self.state.provisionings.insert(task, Provisioning { task, product, disks, version: None });
         task
     }
 
@@ -254,7 +254,8 @@ impl Change<'_> {
             source: new.source.clone(),
         };
         let present = self.state.templates.values().find(|template| template.name == new.name);
-        let mut number = present.map_or(1, |template| template.newest().number + 1);
+        let mut number =
+            present.map_or(provisioning.version.unwrap_or(1), |template| template.newest().number + 1);
         let version = version(number);
         let expires_ms = new.automatic.then(|| self.time_ms.saturating_add(CONTAINER_KEEP_MS));
         match present.map(|template| template.id) {

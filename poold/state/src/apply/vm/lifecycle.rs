@@ -44,7 +44,7 @@ impl Change<'_> {
     }
 
     /// Deletes a stopped VM and detaches its volumes.
-    pub(super) fn delete_vm(&mut self, id: VmId) -> Applied {
+    pub(crate) fn delete_vm(&mut self, id: VmId) -> Applied {
         let vm = self.state.vm(id)?;
         if vm.placement.is_some() {
             return Err(Rejection::VmNotStopped { vm: vm.name.clone() });

@@ -6,6 +6,7 @@
 //! ```
 //! The VM can't start until its last disk is reverted, even if a host fails during the revert.
 
+use super::snapshot_memory::changed_setting;
 use crate::{
     apply::{Applied, Change, truncate_text},
     features::Feature,
@@ -44,6 +45,10 @@ impl Change<'_> {
         if vm.is_suspended() {
             return Err(VmRejection::Suspended { vm: vm.name.clone() }.into());
         }
+        if !only_common {
+            self.return_to_root_of(&snapshot)?;
+        }
+        let vm = self.state.vm(snapshot.vm)?;
         let then: BTreeSet<VolumeId> = snapshot.disks.iter().map(|disk| disk.volume).collect();
         if !only_common && vm.spec.root().is_some_and(|root| !then.contains(&root)) {
             let (vm, snapshot) = (vm.name.clone(), self.state.vm_snapshot_name(id));
@@ -99,6 +104,16 @@ impl Change<'_> {
             self.volume_mut(volume)?.rewriting = Some(Rewriting { task, work });
         }
         self.record_vm_revert(self.state.vm_snapshot(to)?.vm, to.0)?;
+        let snapshot = self.state.vm_snapshot(to)?;
+        let now = &self.state.vm(snapshot.vm)?.spec;
+        if let Some(setting) = snapshot.memory.as_ref().and_then(|memory| changed_setting(&memory.spec, now))
+        {
+            let note = format!(
+                "the snapshot's memory is not used, because of a change to the VM's {setting}, so the guest will boot; \
+                 undo that change and revert again to use it"
+            );
+            self.note_in_task(task, &note);
+        }
         self.restore_snapshot_memory(to)
     }
 

@@ -19,16 +19,25 @@ use types::{Sequence, VmId, VmSnapshotId, VolumeId};
 /// Returns whether a VM can be restored with its snapshot's configuration `then`. Disks, images and networks that
 /// `then` refers to may have been deleted, unless the current configuration `now` still uses them.
 pub(crate) fn is_restorable(then: &VmSpec, now: &VmSpec) -> bool {
+    changed_setting(then, now).is_none()
+}
+
+/// Returns a setting whose change keeps a VM from being restored.
+pub(super) fn changed_setting(then: &VmSpec, now: &VmSpec) -> Option<&'static str> {
     let disks = |spec: &VmSpec| spec.volumes().collect::<Vec<VolumeId>>();
     let boots_from = |spec: &VmSpec| (spec.kernel, spec.initrd);
     // Of the cloud-init settings, only the instance ID must match. The others may differ, because the saved VM has its
     // own seed disk.
     let instance = |spec: &VmSpec| spec.seed.as_ref().map(|seed| seed.instance_id.clone());
-    disks(then) == disks(now)
-        && boots_from(then) == boots_from(now)
-        && then.nics == now.nics
-        && then.cluster == now.cluster
-        && instance(then) == instance(now)
+    [
+        (disks(then) == disks(now), "disks"),
+        (boots_from(then) == boots_from(now), "kernel or initrd"),
+        (then.nics == now.nics, "NICs"),
+        (then.cluster == now.cluster, "cluster"),
+        (instance(then) == instance(now), "cloud-init instance ID"),
+    ]
+    .into_iter()
+    .find_map(|(is_same, setting)| (!is_same).then_some(setting))
 }
 
 impl Change<'_> {

@@ -268,11 +268,13 @@ impl Change<'_> {
     fn finish_vm_snapshot(&mut self, id: VmSnapshotId) -> Result<(), Rejection> {
         self.attach_memory_to_snapshot(id)?;
         let vm = self.state.vm(self.state.vm_snapshot(id)?.vm)?;
-        // A stopped VM's disks are file-system consistent even without a freeze. A suspended VM's are not, because
-        // unwritten data is in its saved memory.
+        // A suspended VM has unwritten data in its saved memory.
         let at_rest = match vm.is_suspended() {
             true => GuestFiles::Running { why: "the VM is suspended".to_owned() },
-            false => GuestFiles::Frozen,
+            false => self
+                .state
+                .why_unclean(vm.spec.disk_volumes())
+                .map_or(GuestFiles::Frozen, |why| GuestFiles::Running { why }),
         };
         let container = self.state.snapshot_container(vm);
         let snapshot = self.vm_snapshot_mut(id)?;

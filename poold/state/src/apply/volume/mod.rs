@@ -1,6 +1,7 @@
 //! Volume commands: lifecycle, replicas, snapshots, scrubs, transfer sessions and recovery.
 
 pub(super) mod commands;
+mod consistency;
 mod damage;
 mod inventory;
 pub(super) mod lifecycle;

@@ -98,7 +98,7 @@ impl Change<'_> {
         self.limit_volume(id, limits)
     }
 
-    fn rename_volume(&mut self, id: VolumeId, name: &str) -> Result<(), Rejection> {
+    pub(crate) fn rename_volume(&mut self, id: VolumeId, name: &str) -> Result<(), Rejection> {
         let old = self.state.volume(id)?.name.clone();
         if old == name {
             return Ok(());

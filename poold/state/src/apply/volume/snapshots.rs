@@ -91,8 +91,18 @@ impl Change<'_> {
         let (name, created_ms) = (name.to_owned(), self.time_ms);
         let state = SnapshotState::Taking { task };
         let (volume, of_vm, delete_ms) = (id, None, 0);
-        let taking =
-            Snapshot { id: snapshot, name, volume, size, created_ms, state, of_vm, delete_ms, purpose };
+        let taking = Snapshot {
+            id: snapshot,
+            name,
+            volume,
+            size,
+            created_ms,
+            state,
+            of_vm,
+            delete_ms,
+            purpose,
+            unclean: self.state.volume(id)?.unclean,
+        };
         self.add_snapshot(taking)?;
         if !purpose.is_held() {
             self.make_room_for_snapshots(id)?;

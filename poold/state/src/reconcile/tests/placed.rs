@@ -360,7 +360,7 @@ fn a_guest_whose_power_was_cut_at_an_orderly_stop_is_reported() {
         }
     };
     assert_eq!(reason(StopMode::Clean, GuestExit::PowerCut), StopReason::PowerCut);
-    assert_eq!(reason(StopMode::Clean, GuestExit::Poweroff), StopReason::Requested);
+    assert_eq!(reason(StopMode::Clean, GuestExit::Poweroff), StopReason::Poweroff);
     assert_eq!(
         reason(StopMode::Force, GuestExit::PowerCut),
         StopReason::Requested,

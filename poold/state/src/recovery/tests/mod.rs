@@ -351,19 +351,30 @@ fn a_second_recovery_before_the_survivors_have_told_of_their_stores_gives_no_cop
     assert_eq!(pool.state.why_unavailable(pool.state.volume(volume).unwrap()), None);
 }
 
+/// Returns a new machine with the name and address of a host.
+fn successor(old: &crate::state::Host) -> HostFacts {
+    HostFacts {
+        name: old.name.clone(),
+        address: old.address.clone(),
+        public_key: vec![7; 32],
+        cpu_vendor: old.cpu_vendor.clone(),
+        vm_memory: ByteCount(1 << 30),
+        feature_level: NEWEST,
+    }
+}
+
+/// Checks that a state can be recovered after the loss of all hosts.
+pub(crate) fn survives_total_loss(state: &PoolState) {
+    let facts = successor(state.members().next().unwrap());
+    recover(state, &Recovery { newcomer: Some(&facts), ..of(&[]) }).unwrap();
+}
+
 #[test]
 fn a_new_machine_takes_the_place_of_all_hosts_with_their_name_and_address() {
     let mut pool = Pool::new(3);
     pool.volume("data");
     let old = pool.state.host(pool.hosts()[0]).unwrap().clone();
-    let facts = HostFacts {
-        name: old.name.clone(),
-        address: old.address.clone(),
-        public_key: vec![7; 32],
-        cpu_vendor: old.cpu_vendor,
-        vm_memory: ByteCount(1 << 30),
-        feature_level: NEWEST,
-    };
+    let facts = successor(&old);
     let recovery = Recovery { newcomer: Some(&facts), ..of(&[]) };
     let (state, losses) = recover(&pool.state, &recovery).unwrap();
     let [host] = state.members().collect::<Vec<_>>()[..] else { panic!("one host") };

@@ -8,10 +8,13 @@
 //! Each assignment is a new attempt, and only the reports of the current attempt are accepted.
 
 use super::repository::{BackedUpDisk, RepositoryKey};
-use crate::{spec::VmSpec, state::task::BackupTask};
+use crate::{
+    spec::VmSpec,
+    state::{metadata::Metadata, task::BackupTask},
+};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-use types::{BackupPlanId, HostId, MacAddress, TaskId, VmId, backup::BackupId};
+use types::{BackupPlanId, HostId, MacAddress, TaskId, VmId, VolumeId, backup::BackupId};
 
 /// A job, which exists as long as its task runs.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -31,6 +34,9 @@ pub struct BackupJob {
     pub test_vm: Option<VmId>,
     pub replacement: Option<Replacement>,
     pub failure: Option<JobFailure>,
+    /// Whether the pool, and not a user, has decided to read all data. The repository is then not read.
+    #[serde(default, skip_serializing_if = "crate::form::is_default")]
+    pub trusts_target: bool,
 }
 
 /// What a job does.
@@ -48,6 +54,10 @@ pub enum BackupWork {
     Restore { backup: BackupId, options: Box<RestoreOptions> },
     /// Boots a backup, by default the newest.
     Test { backup: Option<BackupId> },
+    /// Accepts the loss of backups that the target does not list. No file is removed.
+    Forget { backups: Vec<BackupId> },
+    /// Copies a plan's backups from another repository, and applies the copies' retention.
+    Copy { plan: BackupPlanId, from: RepositoryKey },
 }
 
 /// What started a job, which determines its priority and how long it is retried.
@@ -70,6 +80,17 @@ pub struct RestoreOptions {
     /// Maps the names of the backup's networks to those of the pool.
     pub networks: BTreeMap<String, String>,
     pub replicas: Option<u32>,
+    /// Whether the result is the object that was backed up, and not a copy under another name.
+    #[serde(default, skip_serializing_if = "crate::form::is_default")]
+    pub is_original: bool,
+    /// The volume whose place a single restored disk takes.
+    #[serde(default, skip_serializing_if = "crate::form::is_default")]
+    pub replace_volume: Option<VolumeId>,
+    /// Whether a replaced object is deleted if the pool has lost all its data.
+    #[serde(default, skip_serializing_if = "crate::form::is_default")]
+    pub discard_lost: bool,
+    #[serde(default, skip_serializing_if = "crate::form::is_default")]
+    pub skip_damaged: bool,
 }
 
 /// A source at one instant. It is kept between attempts, so that an absent target doesn't freeze the guest repeatedly.
@@ -92,6 +113,23 @@ pub struct Replacement {
     pub name: String,
     /// The address that each NIC has in the backup.
     pub macs: Vec<Option<MacAddress>>,
+    #[serde(default, skip_serializing_if = "crate::form::is_default")]
+    pub volumes: Vec<(VolumeId, VolumeIdentity)>,
+}
+
+/// What a backup records of a volume besides its data. This is a stored format.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct VolumeIdentity {
+    pub name: String,
+    pub serial: String,
+    /// The path of the volume's own repository, which stays the same across renames and restores.
+    pub path: String,
+    /// `None` in a VM's backup of release 0.3.
+    pub metadata: Option<Metadata>,
+    /// Whether the volume was created with its VM.
+    pub is_own: bool,
+    /// The replica count, if a user chose it.
+    pub replicas: Option<u32>,
 }
 
 /// A job's last failure.
@@ -105,6 +143,9 @@ pub struct JobFailure {
     /// Unix time of the failure.
     pub at_ms: u64,
     pub pause_ms: u64,
+    /// Number of pauses for which a restore has waited for its target since.
+    #[serde(default, skip_serializing_if = "crate::form::is_default")]
+    pub waits: u32,
 }
 
 /// Identifies one assignment of a job.
@@ -140,6 +181,21 @@ impl BackupJob {
     pub(crate) fn temporary_vm(&self) -> Option<VmId> {
         self.test_vm.or(self.replacement.as_ref().map(|replacement| replacement.new))
     }
+
+    /// Returns whether the job reads a backup, or is queued to, so that it must not be deleted.
+    #[must_use]
+    pub fn needs(&self, repository: &RepositoryKey, id: BackupId) -> bool {
+        match &self.work {
+            BackupWork::Restore { backup, .. } | BackupWork::Test { backup: Some(backup) } => {
+                self.repository == *repository && *backup == id && self.temporary_vm().is_none()
+            }
+            _ => self.host.is_some() && self.copies_from(repository),
+        }
+    }
+
+    pub(crate) fn copies_from(&self, repository: &RepositoryKey) -> bool {
+        matches!(&self.work, BackupWork::Copy { from, .. } if from == repository)
+    }
 }
 
 impl BackupWork {
@@ -147,7 +203,8 @@ impl BackupWork {
     pub fn kind(&self) -> BackupTask {
         match self {
             Self::Save { .. } => BackupTask::Run,
-            Self::Delete { .. } => BackupTask::Delete,
+            Self::Delete { .. } | Self::Forget { .. } => BackupTask::Delete,
+            Self::Copy { .. } => BackupTask::Copy,
             Self::Prune => BackupTask::Prune,
             Self::Verify { .. } => BackupTask::Verify,
             Self::Restore { .. } => BackupTask::Restore,
@@ -158,6 +215,6 @@ impl BackupWork {
     /// Returns whether only the target's owner may do the work.
     #[must_use]
     pub fn writes(&self) -> bool {
-        matches!(self, Self::Save { .. } | Self::Delete { .. } | Self::Prune)
+        !matches!(self, Self::Verify { .. } | Self::Restore { .. } | Self::Test { .. })
     }
 }

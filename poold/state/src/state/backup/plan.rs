@@ -39,6 +39,11 @@ pub struct BackupPlan {
     pub label: String,
     /// Some sources whose snapshot failed or whose backup could not be started, each with the reason.
     pub failures: Vec<(BackupSource, String)>,
+    #[serde(default, skip_serializing_if = "crate::form::is_default")]
+    pub copy: Option<PlanCopy>,
+    /// The deleted objects that the plan named or left out, oldest first. They get their place back when they are restored.
+    #[serde(default, skip_serializing_if = "crate::form::is_default")]
+    pub former: Vec<FormerMember>,
 }
 
 /// The VMs and volumes of a plan.
@@ -53,6 +58,24 @@ pub struct Selection {
     /// Selects VMs and volumes by their labels; empty selects none.
     #[serde(default, skip_serializing_if = "is_default")]
     pub selector: Selector,
+    /// Whether `all` includes templates and the volumes without a VM.
+    #[serde(default, skip_serializing_if = "crate::form::is_default")]
+    pub everything: bool,
+}
+
+/// A second target for a plan's backups.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PlanCopy {
+    pub target: BackupTargetId,
+    pub keep: Retention,
+}
+
+/// A deleted VM or volume.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FormerMember {
+    /// The path of its repositories.
+    pub path: String,
+    pub was_excepted: bool,
 }
 
 /// When a plan runs.

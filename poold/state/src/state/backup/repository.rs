@@ -3,10 +3,11 @@
 use crate::form::is_default;
 use crate::{plural::counted, state::task::BackupTask};
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 use std::fmt;
 use types::labels::Labels;
 use types::{
-    BackupTargetId, SnapshotId, VmId, VolumeId,
+    BackupTargetId, SnapshotId, TemplateId, VmId, VolumeId,
     backup::{BackupContent, BackupId},
 };
 
@@ -24,6 +25,7 @@ pub enum BackupSource {
     Vm(VmId),
     Volume(VolumeId),
     Pool,
+    Template(TemplateId),
 }
 
 /// A repository and the results of its last jobs. Times are Unix times, and 0 stands for never.
@@ -57,6 +59,12 @@ pub struct BackupRepository {
     /// The labels that the source had when it was deleted.
     #[serde(default, skip_serializing_if = "is_default")]
     pub last_labels: Option<Labels>,
+    /// The names and identities of the volumes in all its backups; `None` if only the target knows them.
+    #[serde(default, skip_serializing_if = "crate::form::is_default")]
+    pub volumes: Option<BTreeSet<String>>,
+    /// The `changed_index` of the plan that took the last planned backup.
+    #[serde(default, skip_serializing_if = "crate::form::is_default")]
+    pub planned_by: u64,
 }
 
 /// The times from which the intervals of a repository's automatic jobs count. 0 makes a job due.
@@ -106,6 +114,8 @@ impl BackupRepository {
             failures: Vec::new(),
             upkeep: UpkeepTimes { save_ms: now_ms, verify_ms: now_ms, prune_ms: now_ms, test_ms: 0 },
             last_labels: None,
+            volumes: None,
+            planned_by: 0,
         }
     }
 
@@ -154,6 +164,7 @@ impl BackupSource {
             Self::Vm(_) => BackupContent::Vm,
             Self::Volume(_) => BackupContent::Volume,
             Self::Pool => BackupContent::Pool,
+            Self::Template(_) => BackupContent::Template,
         }
     }
 }
@@ -163,6 +174,7 @@ impl fmt::Display for BackupSource {
         match self {
             Self::Vm(id) => id.fmt(f),
             Self::Volume(id) => id.fmt(f),
+            Self::Template(id) => id.fmt(f),
             Self::Pool => f.write_str("pool"),
         }
     }

@@ -27,4 +27,17 @@ pub struct BackupTarget {
     pub created_ms: u64,
     /// Whether this pool owned the target until `foreign_owner` took it over.
     pub was_taken: bool,
+    #[serde(default, skip_serializing_if = "crate::form::is_default")]
+    pub claim: Option<TargetClaim>,
+}
+
+/// Stands for the owner of a target in a pool that was recovered from a backup, whose original may still be running.
+pub const ORIGINAL_POOL: &str = "(the original of this recovered pool)";
+
+/// A take-over. A pool and its recovered copies have the same ID, but never the same revision.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TargetClaim {
+    /// Part of the owner's ID in `target.json`.
+    pub revision: u64,
+    pub taken_ms: u64,
 }

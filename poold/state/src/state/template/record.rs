@@ -105,6 +105,9 @@ pub struct Provisioning {
     pub product: Product,
     /// Provisioning progress of each disk, in device order.
     pub disks: Vec<DiskProvisioning>,
+    /// The number that a restored template version had.
+    #[serde(default, skip_serializing_if = "crate::form::is_default")]
+    pub version: Option<u32>,
 }
 
 /// The object that a provisioning task creates.

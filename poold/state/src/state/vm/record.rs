@@ -408,4 +408,10 @@ impl Vm {
     pub fn is_reported_running(&self) -> bool {
         self.placement.is_some() && self.running_epoch == Some(self.epoch)
     }
+
+    /// Returns whether a restored VM, which has a higher ID, has taken this one's place.
+    #[must_use]
+    pub fn is_replaced(&self) -> bool {
+        self.backed_up_as > Some(self.id)
+    }
 }

@@ -110,6 +110,15 @@ pub struct Volume {
     /// The progress of the running scrub, or of the last one if that did not finish.
     #[serde(default, skip_serializing_if = "is_default")]
     pub scrub_cursors: Vec<ScrubCursor>,
+    /// The serial number of a restored disk, if it is not the volume's name.
+    #[serde(default, skip_serializing_if = "crate::form::is_default")]
+    pub serial: Option<String>,
+    /// The volume after which this one's repositories are named. A restore exchanges it with the volume that it replaces.
+    #[serde(default, skip_serializing_if = "crate::form::is_default")]
+    pub backed_up_as: Option<VolumeId>,
+    /// Whether a guest has used the content without shutting down afterwards.
+    #[serde(default, skip_serializing_if = "crate::form::is_default")]
+    pub unclean: bool,
 }
 
 /// A running move of a replica. Both stores are among the volume's replicas, but `to` does not count toward their number.
@@ -165,6 +174,9 @@ impl Volume {
             damage: None,
             known_empty: false,
             moving: None,
+            serial: None,
+            backed_up_as: None,
+            unclean: false,
             scrub_cursors: Vec::new(),
             metadata: Default::default(),
         }
@@ -179,6 +191,18 @@ impl Volume {
         if self.epoch_history.len() > EPOCH_HISTORY_MAX {
             self.epoch_history.remove(0);
         }
+    }
+
+    /// Returns the text from which a guest's serial number for this disk is derived.
+    #[must_use]
+    pub fn serial(&self) -> &str {
+        self.serial.as_ref().unwrap_or(&self.name)
+    }
+
+    /// Returns whether a restored volume, which has a higher ID, has taken this one's place.
+    #[must_use]
+    pub fn is_replaced(&self) -> bool {
+        self.backed_up_as > Some(self.id)
     }
 }
 

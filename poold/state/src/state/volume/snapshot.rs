@@ -33,6 +33,9 @@ pub struct Snapshot {
     pub delete_ms: u64,
     #[serde(default, skip_serializing_if = "is_default")]
     pub purpose: SnapshotPurpose,
+    /// Whether a guest was using the volume, or had not shut down.
+    #[serde(default, skip_serializing_if = "crate::form::is_default")]
+    pub unclean: bool,
 }
 
 /// Why a snapshot of a volume or VM exists.

@@ -100,11 +100,43 @@ pub(super) async fn view(vm: &str, pc: &PcSpec, session: &mut Session) -> Result
 }
 
 async fn screenshot(vm: &str, file: &Path, client: &Client) -> Result<(), Failure> {
-    let mut sink = Sink::create(file)?;
+    let sink = Sink::create(file)?;
+    save(&capture(vm, client).await?, sink, file)
+}
+
+async fn capture(vm: &str, client: &Client) -> Result<picture::Picture, Failure> {
     let screen = Screen::new(client, &show(client, vm).await?.name, DisplayProtocol::Vnc);
-    let picture = screen.converse(async |stream| rfb::Client::connect(stream).await?.capture().await).await?;
+    screen.converse(async |stream| rfb::Client::connect(stream).await?.capture().await).await
+}
+
+fn save(picture: &picture::Picture, mut sink: Sink, file: &Path) -> Result<(), Failure> {
     let written = picture.write_png(&mut sink).and_then(|()| sink.finish());
     written.map_err(|error| Failure::local(file.display().to_string(), error))
+}
+
+/// Saves the last screenshot of a VM that exists for only a part of `work`.
+pub(crate) async fn last_screenshot(
+    vm: &str,
+    file: &Path,
+    client: &Client,
+    work: impl Future<Output = Result<(), Failure>>,
+) -> Result<(), Failure> {
+    let (sink, mut last) = (Sink::create(file)?, None);
+    let watch = async {
+        loop {
+            if let Ok(picture) = capture(vm, client).await {
+                last = Some(picture);
+            }
+            // Each screenshot leaves an audit record.
+            tokio::time::sleep(std::time::Duration::from_secs(if last.is_some() { 30 } else { 2 })).await;
+        }
+    };
+    let result = tokio::select! { result = work => result, never = watch => never };
+    match last {
+        Some(picture) => save(&picture, sink, file)?,
+        None => crate::output::warning(&format!("no screenshot was saved, since vm {vm} showed no screen")),
+    }
+    result
 }
 
 async fn press_keys(arguments: KeysArguments, client: &Client) -> Result<(), Failure> {

@@ -141,7 +141,7 @@ fn a_target_that_was_taken_over_is_only_read() {
     assert_eq!(pool.state.backup_upkeep(1_000 * HOUR_MS), []);
     let task = pool.begin_job(BackupWork::Verify { slice: 0, slices: 1 });
     pool.succeed(task);
-    pool.settled(BackupCommand::TakeOverTarget { target });
+    pool.settled(BackupCommand::TakeOverTarget { target, claim: None });
     pool.back_up(vm);
 }
 

@@ -1,5 +1,6 @@
 //! Tests of the backup commands, and their fixture.
 
+mod holds;
 mod jobs;
 mod plans;
 mod restore;
@@ -41,6 +42,7 @@ pub(crate) fn hourly(target: Option<BackupTargetId>) -> Box<PlanSettings> {
         keep: Retention { last: 2, ..Retention::default() },
         test_days: 0,
         paused: false,
+        copy: None,
     })
 }
 
@@ -117,7 +119,19 @@ impl Pool {
                     unlisted_changes: 0,
                 }
             }
-            BackupWork::Delete { .. } => {
+            BackupWork::Copy { ref from, .. } => {
+                listed.push(backup);
+                let from_ms = self.state.backup_repository(from).unwrap().last_ms;
+                BackupCommand::Copied {
+                    attempt,
+                    listed,
+                    expired: expired.into(),
+                    stored_bytes,
+                    last_ms: from_ms,
+                    from_ms,
+                }
+            }
+            BackupWork::Delete { .. } | BackupWork::Forget { .. } => {
                 BackupCommand::Deleted { attempt, last_ms: is_used * repository.last_ms }
             }
             BackupWork::Prune => BackupCommand::Pruned { attempt, stored_bytes: is_used * stored_bytes },
@@ -128,7 +142,9 @@ impl Pool {
                 problem: String::new(),
                 stored_bytes,
             },
-            BackupWork::Restore { .. } => BackupCommand::Restored { attempt, disks: Vec::new(), vm: None },
+            BackupWork::Restore { .. } => {
+                BackupCommand::Restored { attempt, disks: Vec::new(), vm: None, details: Box::default() }
+            }
             BackupWork::Test { .. } => BackupCommand::Tested { attempt },
         }
     }

@@ -173,3 +173,17 @@ fn a_thousand_vms_without_backups_raise_few_alerts_and_fill_no_queue() {
     }
     assert_eq!((pool.state.backup_jobs.len(), pool.backup_alerts().len()), (32, 51));
 }
+
+#[test]
+fn alert_names_a_vm_that_has_dropped_out_of_its_plan() {
+    let (mut pool, vm) = with_vm();
+    let mut settings = hourly(Some(pool.target()));
+    (settings.selection.all, settings.selection.selector) = (false, "!scratch".parse().unwrap());
+    pool.settled(BackupCommand::CreatePlan { name: "p".into(), settings });
+    let plan = *pool.state.backup_plans.keys().next().unwrap();
+    let run = pool.begun(BackupCommand::RunPlan { plan, source: BackupSource::Vm(vm), label: String::new() });
+    pool.succeed(run);
+    assert!(pool.backup_alerts().is_empty());
+    pool.state.vms.get_mut(&vm).unwrap().metadata.labels.insert("scratch".into(), "yes".into());
+    assert!(pool.backup_alerts().concat().starts_with("old "));
+}

@@ -41,6 +41,7 @@ fn deliver(pool: &mut Pool, task: TaskId, vm: RestoredVm) -> VmId {
         attempt: pool.job(task).current(),
         disks,
         vm: Some(Box::new(vm)),
+        details: Box::default(),
     });
     id
 }
@@ -78,7 +79,12 @@ fn a_restored_vm_keeps_its_slots_and_those_addresses_that_are_free() {
     let check = |name: &str, replicas| {
         let options = RestoreOptions { name: name.into(), replicas, ..RestoreOptions::default() };
         pool.state
-            .check_restore(&options, Some(&restored_vm(&spec)), &[ByteCount(1 << 20); 2])
+            .check_restore(
+                types::backup::BackupContent::Vm,
+                &options,
+                Some(&restored_vm(&spec)),
+                &[ByteCount(1 << 20); 2],
+            )
             .map_err(|it| it.reason_code())
     };
     assert_eq!(

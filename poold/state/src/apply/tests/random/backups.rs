@@ -40,6 +40,7 @@ fn progress(pool: &Pool, (_, a, b, c): Roll) -> Option<Command> {
                     attempt,
                     disks: Vec::new(),
                     vm: Some(Box::new(restored_vm(&pool.spec()))),
+                    details: Box::default(),
                 }
             }
             _ => pool.success(job.task, &state.backup_repositories.get(&job.repository)?.backups),
@@ -58,11 +59,14 @@ fn request(pool: &Pool, (_, a, b, c): Roll) -> Command {
     let vm = pick(&state.vms.keys().copied().collect::<Vec<_>>(), c, VmId(9_999));
     let volume = pick(&state.volumes.keys().copied().collect::<Vec<_>>(), c, VolumeId(9_999));
     let repository = pick(&state.backup_repositories.values().map(Some).collect::<Vec<_>>(), a, None);
-    let settings = hourly((c < 200).then_some(target));
+    let mut settings = hourly((c < 200).then_some(target));
+    let second = state.backup_targets.keys().find(|other| **other != target && c < 100);
+    settings.copy = second.map(|&target| crate::state::PlanCopy { target, keep: settings.keep });
+    settings.selection.everything = a % 2 == 0;
     Command::Backup(match (b % 16, repository) {
         (0, _) if c < 60 => BackupCommand::RemoveTarget { target },
         (0, _) if c < 120 => BackupCommand::ReportForeignOwner { target, owner: "other".into() },
-        (0, _) => BackupCommand::TakeOverTarget { target },
+        (0, _) => BackupCommand::TakeOverTarget { target, claim: None },
         (1, _) => BackupCommand::CreatePlan { name: format!("p{c}"), settings },
         (2, _) if b < 128 => BackupCommand::SetPlan { plan, settings },
         (2, _) => BackupCommand::DeletePlan { plan },
@@ -74,6 +78,7 @@ fn request(pool: &Pool, (_, a, b, c): Roll) -> Command {
             let options = Box::new(RestoreOptions {
                 name: format!("m{c}"),
                 replace: (b < 200).then_some(vm),
+                is_original: a % 2 == 0,
                 ..Default::default()
             });
             let work = match b % 16 {

@@ -466,6 +466,7 @@ proptest! {
             let _ = replica.apply(replica.revision + 1, &entry);
         }
         prop_assert_eq!(&replica, &pool.state);
+        crate::recovery::tests::survives_total_loss(&pool.state);
         let snapshot = write(&pool.state);
         prop_assert_eq!(&snapshot, &write(&replica));
         prop_assert_eq!(&read(&snapshot), &pool.state);

@@ -134,6 +134,7 @@ impl Change<'_> {
             of_vm: None,
             delete_ms: 0,
             purpose: SnapshotPurpose::Ordinary,
+            unclean: false,
         })
     }
 
