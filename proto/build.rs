@@ -77,6 +77,7 @@ const JSON_MESSAGES: &[&str] = &[
     "TaskProgress",
     "Template",
     "TemplateVersion",
+    "TrashedVolume",
     "UnprotectedObject",
     "User",
     "Vm",
@@ -155,6 +156,7 @@ const KEYS: &[(&str, &str)] = &[
     ("VmSpec.container", "skip_serializing_if = \"Option::is_none\""),
     ("VmSnapshot.id", "serialize_with = \"crate::json::vm_snapshot\""),
     ("Volume.backup_held_bytes", "skip_serializing_if = \"Option::is_none\""),
+    ("TrashedVolume.id", "serialize_with = \"crate::json::volume\""),
     ("Volume.id", "serialize_with = \"crate::json::volume\""),
     // Omit `attached_to`, `vm_state` and `boot` from the JSON when empty; only an import sets `boot`.
     ("Volume.attached_to", "skip_serializing_if = \"String::is_empty\""),

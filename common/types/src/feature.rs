@@ -144,6 +144,8 @@ pub enum Feature {
     ReplicaMoves,
     /// Restored objects keep their identity, and plans cover templates and copy to a second target.
     CompleteRestores,
+    /// Pruned volumes go to a trash, and named sets of files own their objects.
+    SafePruning,
     /// The pool records the progress of scrubs.
     ScrubCursors,
     /// After a blackout, a VM boots from its flushed writes although the host of a replica stays down.
@@ -221,6 +223,7 @@ impl Feature {
             | Self::StoreJournals
             | Self::ReplicaMoves
             | Self::CompleteRestores
+            | Self::SafePruning
             | Self::ScrubCursors
             | Self::FlushedBoots
             | Self::PartialDeliveries => 7,

@@ -1,8 +1,10 @@
 //! The gRPC service `MetadataService`: labels, descriptions and protection.
 
 use pool_state::{
+    PoolState,
     command::{MetadataChange, MetadataCommand},
-    state::{Labelled, Metadata},
+    scope::HIDDEN,
+    state::{Labelled, Metadata, SetMember},
 };
 use poold_core::{
     auth::require_user,
@@ -13,6 +15,7 @@ use proto::{
     labels::{LabelError, check_description, check_key, check_labels},
     v1::{self, SetMetadataRequest, metadata_service_server::MetadataService, set_metadata_request::Object},
 };
+use std::collections::BTreeMap;
 use tonic::{Code, Request, Response, Status};
 
 /// gRPC service `MetadataService`.
@@ -29,6 +32,24 @@ fn change_of(request: SetMetadataRequest) -> Result<MetadataChange, LabelError> 
     let set = labels.into_iter().map(|(key, value)| (key, Some(value)));
     let labels = set.chain(remove_labels.into_iter().map(|key| (key, None))).collect();
     Ok(MetadataChange { labels, description, protected })
+}
+
+/// Returns the objects that the caller's sets can own, with their names in the API.
+fn ownable(state: &PoolState) -> impl Iterator<Item = (SetMember, String)> {
+    let is_limited = !poold_core::scope::current().is_empty();
+    let own = state.set_candidates().filter(move |(member, _, name)| {
+        *name != HIDDEN && (!is_limited || matches!(member, SetMember::Vm(_) | SetMember::Volume(_)))
+    });
+    own.map(|(member, kind, name)| (member, format!("{kind} {name}")))
+}
+
+fn sets(state: &PoolState) -> Vec<v1::ApplySet> {
+    let names: BTreeMap<_, _> = ownable(state).collect();
+    let sets = state.apply_sets.iter().map(|(name, members)| v1::ApplySet {
+        name: name.clone(),
+        objects: members.iter().filter_map(|it| names.get(it).cloned()).collect(),
+    });
+    sets.filter(|set| !set.objects.is_empty()).collect()
 }
 
 #[tonic::async_trait]
@@ -56,5 +77,28 @@ impl MetadataService for MetadataApi {
             self.0.change(&principal, meta, MetadataCommand::SetMetadata { object, change }.into()).await?;
         let Metadata { labels, description, protected } = found(state.metadata_of(object))?.0.clone();
         Ok(Response::new(v1::Metadata { labels, description, protected }))
+    }
+
+    async fn show_sets(
+        &self,
+        request: Request<v1::ShowSetsRequest>,
+    ) -> Result<Response<v1::ApplySets>, Status> {
+        require_user(&request)?;
+        Ok(Response::new(v1::ApplySets { sets: sets(&*self.0.read().await?) }))
+    }
+
+    async fn update_set(
+        &self,
+        request: Request<v1::UpdateSetRequest>,
+    ) -> Result<Response<v1::ApplySet>, Status> {
+        let (principal, v1::UpdateSetRequest { meta, name, add, remove }) =
+            (require_user(&request)?, request.into_inner());
+        let members: BTreeMap<_, _> =
+            ownable(&*self.0.read().await?).map(|(member, object)| (object, member)).collect();
+        let [add, remove] =
+            [add, remove].map(|objects| objects.iter().filter_map(|it| members.get(it).copied()).collect());
+        let command = MetadataCommand::UpdateSet { name: name.clone(), add, remove };
+        let (_, state) = self.0.change(&principal, meta, command.into()).await?;
+        Ok(Response::new(sets(&state).into_iter().find(|set| set.name == name).unwrap_or_default()))
     }
 }

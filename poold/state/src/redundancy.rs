@@ -74,7 +74,7 @@ impl PoolState {
     /// Returns the volumes that want fewer replicas than the default, although no operator chose their number.
     pub fn volumes_below_default(&self) -> impl Iterator<Item = &Volume> {
         let default = self.default_replicas();
-        self.volumes.values().filter(move |volume| volume.is_below(default))
+        self.listed_volumes().filter(move |volume| volume.is_below(default))
     }
 
     fn is_absent(&self, host: &Host) -> bool {

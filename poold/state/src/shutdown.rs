@@ -32,7 +32,7 @@ pub fn obstacles(state: &PoolState, voters: &[HostId], hosts: &[HostId]) -> Vec<
             && holders().filter(|host| !is_unusable(*host, Impairment::StorageCutOff)).count()
                 < volume.min_isr()
     };
-    let names: Vec<&str> = state.volumes.values().filter(would_stall).map(|it| it.name.as_str()).collect();
+    let names: Vec<&str> = state.listed_volumes().filter(would_stall).map(|it| it.name.as_str()).collect();
     if !names.is_empty() {
         found.push(format!(
             "these volumes would have too few in-sync replicas to accept writes: {}",

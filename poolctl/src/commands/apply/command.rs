@@ -7,6 +7,7 @@ use super::{
     manifest::Manifest,
     plan,
     schema::Kind,
+    sets,
     step::{Action, Outcome, Step},
 };
 use crate::{
@@ -20,6 +21,7 @@ use crate::{
 use clap::{Args, ValueHint};
 use proto::Feature;
 use proto::labels::Selector;
+use proto::limits::is_valid_name;
 use std::{collections::BTreeMap, path::PathBuf};
 
 /// Arguments of `poolctl apply`.
@@ -37,6 +39,13 @@ pub struct ApplyArguments {
     /// Limit --prune to the VMs and volumes with these labels, such as env=prod
     #[arg(short = 'l', long, requires = "prune", value_parser = selector)]
     selector: Option<Selector>,
+    /// Name for these files, which then own their objects; --prune deletes only those, of any kind
+    #[arg(long, value_name = "NAME", value_parser = set_name)]
+    set: Option<String>,
+}
+
+fn set_name(text: &str) -> Result<String, &'static str> {
+    is_valid_name(text).then(|| text.to_owned()).ok_or("write a name as for a VM, such as shop-prod")
 }
 
 /// Runs `poolctl apply`.
@@ -47,7 +56,18 @@ pub async fn run(arguments: ApplyArguments, session: &mut Session) -> Result<(),
     let files = arguments.files.clone();
     let input =
         spawn_reader(move || Input::read(&files)).await.map_err(|error| Failure::local("input", error))?;
+    for file in input.skipped.iter().take(ERRORS_MAX) {
+        output::warning(&format!(
+            "{file}: skipped, since it is hidden or its name does not end in .yaml, .yml or .json"
+        ));
+    }
+    if let more @ 1.. = input.skipped.len().saturating_sub(ERRORS_MAX) {
+        output::warning(&format!("{more} more files were skipped"));
+    }
     refuse(input.errors, session)?;
+    if arguments.set.is_some() {
+        require_level(session, Feature::SafePruning, "--set").await?;
+    }
     if arguments.prune {
         // An empty file may be the trace of a failed export or checkout.
         refuse(input.empty_files, session)?;
@@ -64,14 +84,18 @@ pub(super) async fn apply(
     arguments: ApplyArguments,
     session: &mut Session,
 ) -> Result<(), Failure> {
-    let ApplyArguments { files: _, dry_run, prune, selector } = arguments;
+    let ApplyArguments { files: _, dry_run, prune, selector, set } = arguments;
     require_level(session, Feature::VmSettings, "poolctl apply").await?;
     let current = Current::read(&session.client, &manifests).await?;
-    let mut steps =
-        match plan::make(manifests, &current, prune.then(|| selector.unwrap_or_default()).as_ref()) {
-            Ok(steps) => steps,
-            Err(errors) => return refuse(errors, session),
-        };
+    let mut steps = match plan::make(
+        manifests,
+        &current,
+        prune.then(|| selector.unwrap_or_default()).as_ref(),
+        set.as_deref(),
+    ) {
+        Ok(steps) => steps,
+        Err(errors) => return refuse(errors, session),
+    };
     let mut errors = Vec::new();
     for step in &steps {
         errors.extend(plan::check_permitted(step, &current).err().filter(|_| !dry_run));
@@ -79,7 +103,15 @@ pub(super) async fn apply(
     }
     refuse(errors, session)?;
 
-    let failures = if dry_run { Vec::new() } else { execute::run(&mut steps, session).await };
+    let mut failures = if dry_run { Vec::new() } else { execute::run(&mut steps, session).await };
+    if let Some(set) = set.filter(|_| !dry_run) {
+        failures.extend(sets::record(&set, &steps, &current, &session.client).await.err());
+    }
+    if steps.iter().any(|step| step.is_recoverable && step.outcome == Outcome::Done) {
+        output::warning(
+            "the deleted volumes stay in `poolctl volume trash list` for a week, or until their space is needed",
+        );
+    }
     let is_new_data =
         |step: &Step| step.action == Action::Create && matches!(step.kind, Kind::Vm | Kind::Volume);
     if !dry_run && failures.is_empty() && steps.iter().any(is_new_data) {

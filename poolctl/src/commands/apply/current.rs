@@ -12,12 +12,13 @@ use crate::{
 };
 use proto::{
     Feature,
-    labels::{Labels, parse_pairs},
+    labels::{Labels, is_claim, is_claim_name, parse_pairs},
     v1::{
         self, backup_plan_service_client::BackupPlanServiceClient, group_service_client::GroupServiceClient,
-        network_service_client::NetworkServiceClient, pool_service_client::PoolServiceClient,
-        template_service_client::TemplateServiceClient, user_service_client::UserServiceClient,
-        vm_service_client::VmServiceClient, volume_service_client::VolumeServiceClient,
+        metadata_service_client::MetadataServiceClient, network_service_client::NetworkServiceClient,
+        pool_service_client::PoolServiceClient, template_service_client::TemplateServiceClient,
+        user_service_client::UserServiceClient, vm_service_client::VmServiceClient,
+        volume_service_client::VolumeServiceClient,
     },
 };
 use std::collections::{BTreeMap, BTreeSet};
@@ -34,6 +35,8 @@ pub struct Current {
     pub vms: BTreeMap<String, v1::Vm>,
     pub volumes: BTreeMap<String, v1::Volume>,
     pub templates: Vec<v1::Template>,
+    /// The sets that own each object, by its kind and name.
+    owners: BTreeMap<String, Vec<String>>,
     /// The names of all objects, by the word for their kind. Kinds that the caller may not list are absent.
     names: BTreeMap<&'static str, BTreeSet<String>>,
 }
@@ -112,6 +115,13 @@ impl Current {
                     .await?
                     .templates;
         }
+        if current.pool.feature_level >= Feature::SafePruning.level() {
+            for set in call!(client, MetadataServiceClient, show_sets, v1::ShowSetsRequest {}).await?.sets {
+                set.objects
+                    .into_iter()
+                    .for_each(|object| current.owners.entry(object).or_default().push(set.name.clone()));
+            }
+        }
         let referred = manifests.iter().flat_map(|manifest| references(&manifest.settings));
         for (word, kind) in referred.map(|it| (it.kind.word(), it.kind)).collect::<BTreeMap<_, _>>() {
             if !current.names.contains_key(word)
@@ -168,6 +178,15 @@ impl Current {
 
     pub fn settings(&self, kind: Kind, name: &str) -> Option<&Settings> {
         self.objects.get(&(kind, name.to_owned()))
+    }
+
+    pub fn sets_of(&self, kind: Kind, name: &str) -> &[String] {
+        self.owners.get(&format!("{} {name}", kind.word())).map_or(&[], Vec::as_slice)
+    }
+
+    /// Returns whether Kubernetes attaches and deletes a volume, or has deleted it.
+    pub fn is_claim(&self, volume: &str) -> bool {
+        self.volumes.get(volume).map_or_else(|| is_claim_name(volume), |it| is_claim(volume, &it.labels))
     }
 
     /// Returns whether the pool is known to lack an object.

@@ -17,6 +17,7 @@ mod manifest;
 mod place;
 mod plan;
 mod schema;
+mod sets;
 mod settings;
 mod step;
 

@@ -255,7 +255,8 @@ impl Kind {
             Self::Vm => {
                 "state host epoch problem home pending seed boot_notes power_was_cut since_ms guest \
                  boot_memory_bytes own_disks backup seed.instance_id seed.user_data_bytes \
-                 seed.network_config_bytes seed.keys_replaced_revision seed.network_changed container undo_until_ms replaced"
+                 seed.network_config_bytes seed.keys_replaced_revision seed.network_changed container undo_until_ms replaced \
+                 seed.user_data_digest seed.network_config_digest"
             }
             Self::Group => "",
             Self::BackupPlan => "next_ms last_ms selected",

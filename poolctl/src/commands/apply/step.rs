@@ -101,6 +101,9 @@ pub struct Step {
     pub pending: Vec<String>,
     /// The reason why the step failed or the object is kept.
     pub cause: String,
+    /// Whether the step deletes a volume into the trash.
+    #[serde(skip)]
+    pub is_recoverable: bool,
     #[serde(skip)]
     pub phase: Phase,
     #[serde(skip)]
@@ -124,6 +127,7 @@ impl Step {
             fields: Vec::new(),
             pending: Vec::new(),
             cause: String::new(),
+            is_recoverable: false,
             phase,
             current: Settings::default(),
             disk_labels: Vec::new(),

@@ -11,6 +11,7 @@ pub mod redundancy;
 mod set;
 mod skipped;
 pub(crate) mod snapshot;
+mod trash;
 mod view;
 
 use crate::{
@@ -240,6 +241,9 @@ pub enum VolumeCommand {
     /// Manage data on hosts that belongs to no volume
     #[command(subcommand)]
     LostFound(LostFoundCommand),
+    /// Restore or purge the volumes that `apply --prune` has deleted
+    #[command(subcommand)]
+    Trash(trash::TrashCommand),
     /// Delete a volume and all its data
     Delete {
         /// Full name or ID of each volume
@@ -343,6 +347,7 @@ pub async fn run(command: VolumeCommand, session: &mut Session) -> Result<(), Fa
         VolumeCommand::Move(arguments) => moves::run(arguments, session).await,
         VolumeCommand::Recover(arguments) => recover::run(arguments, session).await,
         VolumeCommand::LostFound(command) => lost_found::run(command, session).await,
+        VolumeCommand::Trash(command) => trash::run(command, session).await,
         VolumeCommand::Delete { mut volumes, selector, yes } => {
             if let Some(selector) = selector {
                 volumes = Labeled::Volume.select(&selector, session).await?;

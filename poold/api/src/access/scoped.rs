@@ -25,7 +25,7 @@ const ALLOWED: Calls = &[
     ("HostService", "List Show Watch"),
     ("ImageService", "List"),
     ("LiveService", "Watch"),
-    ("MetadataService", "Set"),
+    ("MetadataService", "Set ShowSets UpdateSet"),
     ("MigrationService", "Start List Show Watch Cancel Plan"),
     ("NetworkService", "List Show"),
     ("PoolService", "Show"),
@@ -39,7 +39,7 @@ const ALLOWED: Calls = &[
     ("VmService", "Create Import DescribeAppliance CloneVm Set ChangeGuest Delete DeleteWithDisks"),
     ("VmService", "Start Stop Reboot Pause Resume Suspend Wake"),
     ("VmService", "List Show Where Explain Stats PlanCreate Snapshot ListSnapshots DeleteSnapshot Revert"),
-    ("VolumeService", "Create Import CloneSnapshot Set Resize Revert Delete"),
+    ("VolumeService", "Create Import CloneSnapshot Set Resize Revert Delete Trash ListTrash Untrash Purge"),
     ("VolumeService", "List Show Explain Scrub Export ServeNbd StopNbd"),
 ];
 

@@ -125,6 +125,10 @@ pub(super) const PUBLIC: &[(&str, Methods)] = &[
     (
         "pool.v1.VolumeService",
         &[
+            ("Trash", OPERATE),
+            ("ListTrash", VIEW),
+            ("Untrash", OPERATE),
+            ("Purge", OPERATE),
             ("Create", OPERATE),
             ("List", VIEW),
             ("Show", VIEW),
@@ -193,7 +197,7 @@ pub(super) const PUBLIC: &[(&str, Methods)] = &[
     ),
     ("pool.v1.ContainerService", &[("Update", OPERATE)]),
     ("pool.v1.SecretService", &[("Create", OPERATE), ("List", VIEW), ("Delete", OPERATE)]),
-    ("pool.v1.MetadataService", &[("Set", OPERATE)]),
+    ("pool.v1.MetadataService", &[("Set", OPERATE), ("ShowSets", VIEW), ("UpdateSet", OPERATE)]),
     ("pool.v1.TaskService", &[("List", VIEW), ("Show", VIEW), ("Cancel", OPERATE), ("Watch", VIEW)]),
     ("pool.v1.EventService", &[("Watch", VIEW), ("List", VIEW), ("Audit", ADMIN)]),
     // Even reading a console requires `OPERATE`, because a guest's output may contain secrets.

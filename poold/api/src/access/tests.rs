@@ -111,6 +111,8 @@ fn each_role_may_do_what_its_name_says_and_no_more() {
             "PlanCreate",
             "ListSnapshots",
             "ListRepositories",
+            "ListTrash",
+            "ShowSets",
             "ListUnprotected",
             "History",
         ];

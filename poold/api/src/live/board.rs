@@ -214,7 +214,7 @@ impl Shared {
             }
             (row.id, row)
         });
-        let volumes = state.volumes.values().filter(|it| it.name != HIDDEN).map(|volume| {
+        let volumes = state.listed_volumes().filter(|it| it.name != HIDDEN).map(|volume| {
             let mut row = progress::volume(&state, volume, &known.facts);
             (row.io, row.revision) = (None, 0);
             let replicas = row.replicas.iter_mut().map(|replica| &mut replica.used_bytes);
@@ -286,8 +286,7 @@ fn is_busy(state: &PoolState) -> bool {
     let is_work = |task: &Task| progress::hosts_of(state, task).is_some();
     let is_behind = || {
         state
-            .volumes
-            .values()
+            .listed_volumes()
             .any(|volume| volume.replicas.iter().any(|store| state.is_behind(volume, *store)))
     };
     state.tasks.values().any(is_work) || is_behind()

@@ -184,10 +184,10 @@ fn objects(page: &mut Page, state: &PoolState) {
         let value = count(state.vms.values().filter(|vm| state.vm_state(vm) == word));
         page.sample(name, &format!("{{state=\"{word}\"}}"), value);
     }
-    page.gauge("pool_volumes", "Volumes.", state.volumes.len() as u64);
-    let degraded = state.volumes.values().filter(|volume| volume.isr.len() < volume.replicas.len());
+    page.gauge("pool_volumes", "Volumes.", state.listed_volumes().count() as u64);
+    let degraded = state.listed_volumes().filter(|volume| volume.isr.len() < volume.replicas.len());
     page.gauge("pool_volumes_degraded", "Volumes with a replica that is not in sync.", count(degraded));
-    let stalled = state.volumes.values().filter(|volume| volume.isr.len() < volume.min_isr());
+    let stalled = state.listed_volumes().filter(|volume| volume.isr.len() < volume.min_isr());
     page.gauge(
         "pool_volumes_below_min",
         "Volumes with fewer in-sync replicas than writes need.",

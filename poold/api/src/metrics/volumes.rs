@@ -36,12 +36,12 @@ fn volume(state: &PoolState, id: u64) -> String {
 fn of_state(page: &mut Page, state: &PoolState) {
     let name = "pool_volume_size_bytes";
     page.metric(name, "gauge", "Size of each volume.");
-    for volume in state.volumes.values() {
+    for volume in state.listed_volumes() {
         page.sample(name, &format!("{{volume=\"{}\"}}", volume.name), volume.size.0);
     }
     let name = "pool_volume_replicas_wanted";
     page.metric(name, "gauge", "Desired number of replicas of each volume.");
-    for volume in state.volumes.values() {
+    for volume in state.listed_volumes() {
         page.sample(name, &format!("{{volume=\"{}\"}}", volume.name), volume.replicas_wanted.into());
     }
     let name = "pool_volume_replicas_in_sync";
@@ -50,12 +50,12 @@ fn of_state(page: &mut Page, state: &PoolState) {
         "gauge",
         "Replicas of each volume that have every acknowledged write and can be reached.",
     );
-    for volume in state.volumes.values() {
+    for volume in state.listed_volumes() {
         let serving = state.serving_members(volume).count() as u64;
         page.sample(name, &format!("{{volume=\"{}\"}}", volume.name), serving);
     }
     let damage: Vec<_> =
-        state.volumes.values().filter_map(|it| Some((&it.name, state.damage_of(it)?))).collect();
+        state.listed_volumes().filter_map(|it| Some((&it.name, state.damage_of(it)?))).collect();
     let name = "pool_volume_unreadable_blocks";
     page.metric(name, "gauge", "Blocks of each damaged volume that no replica can read.");
     for (volume, damage) in &damage {
@@ -68,12 +68,12 @@ fn of_state(page: &mut Page, state: &PoolState) {
     }
     let name = "pool_volume_scrub_damaged_blocks";
     page.metric(name, "gauge", "Blocks that the last scrub of each volume found damaged.");
-    for (volume, scrub) in state.volumes.values().filter_map(|it| Some((it, it.last_scrub?))) {
+    for (volume, scrub) in state.listed_volumes().filter_map(|it| Some((it, it.last_scrub?))) {
         page.sample(name, &format!("{{volume=\"{}\"}}", volume.name), scrub.counts.damaged);
     }
     let name = "pool_volume_scrub_ended_seconds";
     page.metric(name, "gauge", "Unix time of the end of the last scrub of each volume.");
-    for (volume, scrub) in state.volumes.values().filter_map(|it| Some((it, it.last_scrub?))) {
+    for (volume, scrub) in state.listed_volumes().filter_map(|it| Some((it, it.last_scrub?))) {
         page.sample(name, &format!("{{volume=\"{}\"}}", volume.name), scrub.ended_ms / 1000);
     }
 }

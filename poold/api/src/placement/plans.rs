@@ -40,7 +40,7 @@ pub fn drain(state: &PoolState, voters: &[HostId], host: &Host) -> DrainPlan {
         remedy: obstacle.remedy(),
     });
     let (mut volumes_short, mut volumes_unavailable) = (0, Vec::new());
-    for volume in state.volumes.values() {
+    for volume in state.listed_volumes() {
         let Some(others) = replicas_without(state, volume, host.id) else { continue };
         volumes_short += u32::from(others < volume.replicas_wanted as usize);
         if others == 0 {

@@ -29,6 +29,7 @@ use proto::v1::{
 };
 use proto::v1::{ListSecretsRequest, ListSecretsResponse, Secret};
 use proto::v1::{ListSshKeysRequest, ListSshKeysResponse, SshKey};
+use proto::v1::{ListTrashRequest, ListTrashResponse, TrashedVolume};
 use proto::v1::{ListUnprotectedRequest, ListUnprotectedResponse, UnprotectedObject};
 use tonic::{Code, Response, Status};
 
@@ -102,6 +103,7 @@ lists! {
     ListSshKeysRequest => ListSshKeysResponse: keys of SshKey, |it| (0, it.name.clone());
     ListTasksRequest => ListTasksResponse: tasks of Task, |it| id(it.id);
     ListTemplatesRequest => ListTemplatesResponse: templates of Template, |it| id(it.id);
+    ListTrashRequest => ListTrashResponse: volumes of TrashedVolume, |it| id(it.id);
     ListUnprotectedRequest => ListUnprotectedResponse: objects of UnprotectedObject, |it| (0, format!("{} {}", it.content, it.name));
     ListUsersRequest => ListUsersResponse: users of User, |it| (0, it.name.clone());
     ListVmSnapshotsRequest => ListVmSnapshotsResponse: snapshots of VmSnapshot, |it| id(it.id);

@@ -6,3 +6,4 @@ pub mod recovery;
 mod replicas;
 pub mod service;
 pub mod snapshots;
+mod trash;

@@ -1,5 +1,6 @@
 //! The gRPC service `VolumeService`: creates, resizes, imports, exports, scrubs and deletes replicated volumes.
 
+use super::trash;
 use crate::agent::{Agents, Facts};
 use crate::{
     rpc::pagination,
@@ -21,12 +22,13 @@ use pool_state::{
 };
 use poold_host::transfers::{Imported, PartStream, VolumeTransfers};
 use proto::{
-    ByteCount, HostId, VolumeId,
+    ByteCount, HostId,
     v1::{
         self, CloneVolumeRequest, CreateVolumeRequest, DeleteVolumeRequest, ExportVolumeRequest,
-        ImportVolumePart, ListVolumesRequest, ListVolumesResponse, MoveReplicaRequest, ResizeVolumeRequest,
-        ScrubVolumeRequest, ServeNbdRequest, SetVolumeRequest, SnapshotChangeRequest, Task, Volume,
-        VolumeChangeRequest, VolumeRef, volume_service_server::VolumeService,
+        ImportVolumePart, ListTrashRequest, ListTrashResponse, ListVolumesRequest, ListVolumesResponse,
+        MoveReplicaRequest, ResizeVolumeRequest, ScrubVolumeRequest, ServeNbdRequest, SetVolumeRequest,
+        SnapshotChangeRequest, Task, TrashedVolume, UntrashVolumeRequest, Volume, VolumeChangeRequest,
+        VolumeRef, volume_service_server::VolumeService,
     },
 };
 use std::sync::Arc;
@@ -105,7 +107,7 @@ impl VolumeService for VolumeApi {
         let view = |volume| progress::volume(&state, volume, &facts);
         let selector = metadata::selector(&request.get_ref().selector)?;
         let selected =
-            state.volumes.values().filter(|it| it.name != HIDDEN && selector.matches(&it.metadata.labels));
+            state.listed_volumes().filter(|it| it.name != HIDDEN && selector.matches(&it.metadata.labels));
         let page = pagination::candidates(request.get_ref(), selected, |volume| volume.id.0);
         let volumes = page.map(view).collect();
         let unclaimed = if poold_core::scope::current().is_empty() {
@@ -129,17 +131,39 @@ impl VolumeService for VolumeApi {
     }
 
     async fn delete(&self, request: Request<DeleteVolumeRequest>) -> Result<Response<Volume>, Status> {
-        let principal = require_user(&request)?;
-        let DeleteVolumeRequest { meta, volume } = request.into_inner();
-        let before = self.context.read().await?;
-        let Some(found) = views::to_delete(&before, meta.as_ref(), before.resolve_volume(&volume))? else {
-            return Ok(Response::new(Volume { name: volume, ..Volume::default() }));
-        };
-        // Build the response first, because it describes the volume, which is gone after the deletion.
-        let volume = views::volume(&before, found);
-        let command = Command::Volume(VolumeCommand::DeleteVolume { volume: VolumeId(volume.id) });
-        self.context.change(&principal, meta, command).await?;
-        Ok(Response::new(volume))
+        trash::delete(&self.context, request, |volume| VolumeCommand::DeleteVolume { volume })
+            .await
+            .map(Response::new)
+    }
+
+    async fn trash(&self, request: Request<DeleteVolumeRequest>) -> Result<Response<Volume>, Status> {
+        trash::delete(&self.context, request, |volume| VolumeCommand::TrashVolume { volume })
+            .await
+            .map(Response::new)
+    }
+
+    async fn list_trash(
+        &self,
+        request: Request<ListTrashRequest>,
+    ) -> Result<Response<ListTrashResponse>, Status> {
+        require_user(&request)?;
+        let state = self.context.fresh().await;
+        pagination::answer(
+            request.get_ref(),
+            ListTrashResponse {
+                revision: state.revision,
+                volumes: trash::list(&state),
+                ..Default::default()
+            },
+        )
+    }
+
+    async fn untrash(&self, request: Request<UntrashVolumeRequest>) -> Result<Response<Volume>, Status> {
+        trash::restore(&self.context, request).await.map(Response::new)
+    }
+
+    async fn purge(&self, request: Request<DeleteVolumeRequest>) -> Result<Response<TrashedVolume>, Status> {
+        trash::purge(&self.context, request).await.map(Response::new)
     }
 
     async fn resize(&self, request: Request<ResizeVolumeRequest>) -> Result<Response<Volume>, Status> {

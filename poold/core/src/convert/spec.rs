@@ -280,6 +280,11 @@ fn seed(state: &PoolState, seed: &GuestSeed) -> v1::VmSeed {
         let text = text.and_then(|hash| state.seed_texts.get(&hash));
         text.map_or(0, |text| text.bytes().len() as u64)
     };
+    let digest = |text: &Option<ContentHash>| {
+        let text = text.and_then(|hash| state.seed_texts.get(&hash));
+        text.map(|text| hex::encode(&ring::digest::digest(&ring::digest::SHA256, text.bytes()).as_ref()[..2]))
+            .unwrap_or_default()
+    };
     v1::VmSeed {
         instance_id: seed.instance_id.clone(),
         user: seed.user.clone(),
@@ -288,6 +293,8 @@ fn seed(state: &PoolState, seed: &GuestSeed) -> v1::VmSeed {
         network_config_bytes: bytes(&seed.network_config),
         keys_replaced_revision: seed.replaced_keys.iter().map(|it| it.replaced).max().unwrap_or(0),
         network_changed: seed.network_changed,
+        user_data_digest: digest(&seed.user_data),
+        network_config_digest: digest(&seed.network_config),
     }
 }
 

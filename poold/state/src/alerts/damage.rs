@@ -5,7 +5,7 @@ use crate::state::{AlertKind, PoolState, TaskKind, TaskState};
 use std::collections::BTreeMap;
 
 pub(super) fn conditions(state: &PoolState, view: &AlertView) -> Vec<Condition> {
-    let damaged = state.volumes.values().filter_map(|volume| {
+    let damaged = state.listed_volumes().filter_map(|volume| {
         let text = state.damage_of(volume)?.text;
         Some(Condition::new(AlertKind::VolumeDamaged, volume.id, format!("volume {}", volume.name), text))
     });

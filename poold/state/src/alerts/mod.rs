@@ -109,8 +109,8 @@ pub fn conditions(state: &PoolState, view: &AlertView) -> Vec<Condition> {
     let mut found = Vec::new();
     found.extend(of_hosts(state, view));
     found.extend(state.vms.values().filter_map(|vm| of_vm(state, vm, view.now_ms)));
-    found.extend(state.volumes.values().filter_map(|volume| of_volume(state, volume, view)));
-    found.extend(state.volumes.values().filter_map(of_snapshots));
+    found.extend(state.listed_volumes().filter_map(|volume| of_volume(state, volume, view)));
+    found.extend(state.listed_volumes().filter_map(of_snapshots));
     found.extend(state.unclaimed.values().filter_map(|data| of_unclaimed(state, data)));
     found.extend(redundancy::below_default(state).map(|message| {
         Condition::new(

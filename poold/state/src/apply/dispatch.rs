@@ -64,6 +64,7 @@ impl Command {
             Self::Metadata(MetadataCommand::CreateWith { creation, .. }) => {
                 std::cmp::max_by_key(Self::from(&**creation).feature(), Feature::Labels, |it| it.level())
             }
+            Self::Metadata(MetadataCommand::UpdateSet { .. }) => Feature::SafePruning,
             Self::Metadata(_) => Feature::Labels,
             Self::Host(command) => host::commands::host_feature(command),
             Self::Disk(_) => Feature::Disks,

@@ -119,6 +119,7 @@ impl PoolState {
         let grant = change.prepare_grant(&entry.command)?;
         let volumes = change.state.volumes.clone();
         let outcome = change.dispatch_with_metadata(&entry.principal, &entry.command)?;
+        change.check_trash_unused(&volumes)?;
         change.track_empty_volumes(&volumes);
         change.track_consistency(&volumes, &entry.command);
         if let Some(grant) = grant {

@@ -1,7 +1,7 @@
 //! Commands for labels, descriptions and protection.
 
 use super::{backups::BackupCommand, templates::TemplateCommand, vms::VmCommand, volumes::VolumeCommand};
-use crate::state::{Labelled, Metadata};
+use crate::state::{Labelled, Metadata, SetMember};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -11,6 +11,8 @@ pub enum MetadataCommand {
     SetMetadata { object: Labelled, change: MetadataChange },
     /// Runs a command whose new object has this metadata from its first instant.
     CreateWith { metadata: Metadata, creation: Box<Creation> },
+    /// Changes the objects that a named set of `apply` files owns.
+    UpdateSet { name: String, add: Vec<SetMember>, remove: Vec<SetMember> },
 }
 
 /// A change of metadata; absent fields stay unchanged.

@@ -200,6 +200,12 @@ pub enum VolumeCommand {
     MoveReplica { volume: VolumeId, from: StoreId, to: MoveTarget },
     /// Records the progress of a scrub. Returns `Outcome::Volume`.
     ScrubAdvanced { volume: VolumeId, task: TaskId, cursors: Vec<ScrubCursor> },
+    /// Deletes a volume, but keeps its data in the trash.
+    TrashVolume { volume: VolumeId },
+    /// Takes a volume out of the trash.
+    UntrashVolume { volume: VolumeId, name: String },
+    /// Deletes a volume that is in the trash.
+    PurgeVolume { volume: VolumeId },
 }
 
 /// The stores among which a replica's new place is chosen.

@@ -21,9 +21,9 @@ use crate::{
         CopyCondition, Desired, DiskCloning, DiskMaintenance, EventKind, Granted, GroupRule, GroupStrength,
         GuestFiles, HaPolicy, Holder, HostMaintenance, HostState, Ipv6Mode, JobOrigin, Labelled, MemoryStage,
         MigrationCause, MigrationOutcome, MigrationPhase, MigrationPolicy, NbdPolicy, NetworkFault,
-        NetworkLink, Product, RewriteKind, Role, Schedule, SeedUse, ServiceWanted, SnapshotPurpose,
-        SnapshotState, StartCause, StopMode, TargetChoice, TaskKind, TaskState, TokenState, TransferPurpose,
-        VmSnapshotState, VolumeWork,
+        NetworkLink, Product, RewriteKind, Role, Schedule, SeedUse, ServiceWanted, SetMember,
+        SnapshotPurpose, SnapshotState, StartCause, StopMode, TargetChoice, TaskKind, TaskState, TokenState,
+        TransferPurpose, VmSnapshotState, VolumeWork,
     },
 };
 use crate::{
@@ -205,6 +205,7 @@ fn shared() -> Shapes {
         pc::GuestOs,
         pc::NicModel,
         BackupSource,
+        SetMember,
         BackupTask,
         BackupWork,
         JobOrigin,

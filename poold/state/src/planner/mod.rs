@@ -59,6 +59,9 @@ pub fn plan(state: &PoolState, view: &LeaderView) -> Vec<Command> {
     draft.relieve_low_memory();
     draft.drop_old_snapshots();
     draft.drop_template_disks();
+    if let Some(volume) = draft.state.next_to_purge(draft.now_ms) {
+        draft.propose(crate::command::VolumeCommand::PurgeVolume { volume }.into());
+    }
     draft.copy_templates();
     draft.maintain_replicas();
     draft.advance_backups();

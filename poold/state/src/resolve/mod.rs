@@ -237,7 +237,8 @@ impl PoolState {
     }
 
     fn volume_of(&self, text: &str, needed: MatchMode) -> Result<&Volume, Unresolved> {
-        let found = choose(ObjectKind::Volume, text, &named(&self.volumes, |it| &it.name), needed);
+        let listed = named(&self.volumes, |it| if it.trashed.is_some() { HIDDEN } else { &it.name });
+        let found = choose(ObjectKind::Volume, text, &listed, needed);
         found.map_err(|unresolved| match text.split_once('@') {
             Some((volume, _)) => unresolved
                 .with_message(format!("`{}` is a snapshot's name, not a volume's", suggestions::shown(text)))

@@ -2,7 +2,7 @@
 
 use crate::form::is_default;
 use serde::{Deserialize, Serialize};
-use types::{TemplateId, VmId, VolumeId, labels::Labels};
+use types::{BackupPlanId, GroupId, NetworkId, TemplateId, VmId, VolumeId, labels::Labels};
 
 /// The metadata of a VM, volume or template. It is not part of a snapshot.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -28,4 +28,14 @@ pub enum Labelled {
     Vm(VmId),
     Volume(VolumeId),
     Template(TemplateId),
+}
+
+/// An object that a set of `apply` files owns. A restored VM or volume counts under the ID of its original.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum SetMember {
+    Vm(VmId),
+    Volume(VolumeId),
+    Network(NetworkId),
+    Group(GroupId),
+    BackupPlan(BackupPlanId),
 }

@@ -55,7 +55,7 @@ pub use host::record::{
     Token, TokenState, ZONE_LABEL,
 };
 pub use index::Index;
-pub use metadata::{Labelled, Metadata};
+pub use metadata::{Labelled, Metadata, SetMember};
 pub use migration::record::{
     HandedVolume, Migration, MigrationCause, MigrationOptions, MigrationOutcome, MigrationPolicy,
     TargetChoice, TargetEndpoint,
@@ -221,6 +221,12 @@ pub struct PoolState {
     /// Secondary indexes for the planner, derived from the other fields and not stored.
     #[serde(skip)]
     pub index: Index,
+    /// Unix time at which a volume was last purged from the trash.
+    #[serde(default, skip_serializing_if = "crate::form::is_default")]
+    pub trash_purged_ms: u64,
+    /// The objects of each named set of `apply` files. An ID stays until the next change of any set.
+    #[serde(default, skip_serializing_if = "crate::form::is_default")]
+    pub apply_sets: Table<String, BTreeSet<SetMember>>,
 }
 
 crate::declare_thread_safe!(PoolState);

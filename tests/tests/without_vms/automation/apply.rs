@@ -148,3 +148,18 @@ fn settings_that_older_hosts_would_drop_are_refused() -> Result<()> {
     }
     converges(&pool, &format!("{{{VM}, name: a, labels: {{}}, machine: builtin}}"), "").map(drop)
 }
+
+#[test]
+fn changed_user_data_of_the_same_length_gives_a_warning() -> Result<()> {
+    let _turn = in_turn();
+    let pool = Pool::builder().hosts(1).timing(Timing::Fast).start()?;
+    import_template(&pool)?;
+    let text = r##"{kind: Vm, name: web, template: debian-12, seed: {user_data: "#cloud-config\npackages: [nginx]"}}"##;
+    for (package, warns) in [("nginx", false), ("nginx", false), ("caddy", true)] {
+        assert_eq!(
+            converges(&pool, &text.replace("nginx", package), "")?.stderr.contains("user_data"),
+            warns
+        );
+    }
+    Ok(())
+}

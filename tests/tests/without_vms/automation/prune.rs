@@ -63,3 +63,69 @@ fn a_limited_token_applies_and_prunes_only_its_own_objects() -> Result<()> {
     refused(&pool, &text.replace("env: prod", "team: db"), options, (7, "limited to team=web"))?;
     refused(&pool, &(text + "- {kind: Group, name: web, rule: apart}"), options, (7, "f.yaml:3"))
 }
+
+#[test]
+fn boot_disks_claims_and_safety_copies_stay_and_pruned_volumes_can_be_restored() -> Result<()> {
+    let _turn = in_turn();
+    let pool = Pool::builder().hosts(1).timing(Timing::Fast).start()?;
+    let volumes = |names: &[&str]| {
+        names.iter().map(|name| format!("- {{kind: Volume, size: 1MiB, name: {name}}}\n")).collect::<String>()
+    };
+    let vms = |db: &str, safe: &str| {
+        format!("- {{{VM}, name: db, {db}}}\n- {{{VM}, name: safe, protected: true, disks: [{safe}]}}\n")
+    };
+    converges(&pool, &(vms("disk_size: 1MiB, disks: [data]", "vault") + &volumes(&["data", "vault"])), "")?;
+    let content = tests::contents::import(&pool, "spare", 7, "1")?;
+    fs::create_dir_all(pool.dir().join("nas"))?;
+    run(&pool, &format!("backup target add nas --folder {}/nas --key-out nas.key", pool.dir().display()))?
+        .ok()?;
+    for line in [
+        "volume create used --size 1MiB --label csi.poold/volume=used",
+        "volume create idle --size 1MiB --label csi.poold/volume=idle",
+        "backup run db",
+        "backup restore db@latest --replace",
+        "vm set db --add-disk used",
+    ] {
+        pool.run(line)?;
+    }
+    fs::create_dir(pool.dir().join("git"))?;
+    fs::write(pool.dir().join("git/a.yaml"), volumes(&["data"]))?;
+    fs::write(pool.dir().join("git/b.ymal"), volumes(&["spare"]))?;
+    ensure!(
+        converges(&pool, &vms("disks: [data]", ""), "-f git --prune")?.stderr.contains("b.ymal: skipped")
+    );
+    assert_eq!(names(&pool, "volume")?, "data data-old db-disk0 db-disk0-old idle used vault");
+    assert_eq!(
+        [&pool.vm("db")?["disks"], &pool.vm("safe")?["disks"]],
+        [&json!(["db-disk0", "data", "used"]), &json!(["vault"])]
+    );
+
+    pool.run("volume create spare --size 1MiB")?;
+    pool.refuses("volume trash restore spare", "already")?;
+    pool.run("volume trash restore spare --name back")?;
+    ensure!(tests::contents::exported(&pool, "back")? == content && names(&pool, "volume trash")?.is_empty());
+    Ok(())
+}
+
+#[test]
+fn a_named_set_prunes_only_what_it_alone_owns() -> Result<()> {
+    let _turn = in_turn();
+    let pool = Pool::builder().hosts(1).timing(Timing::Fast).start()?;
+    let volume = |name: &str| format!("- {{kind: Volume, size: 1MiB, name: {name}}}\n");
+    pool.run("volume create manual --size 1MiB")?;
+    let others =
+        format!("- {{{VM}, name: web, disk_size: 1MiB}}\n- {{kind: Network, name: lan, bridge: br-lan}}\n");
+    converges(&pool, &(volume("a") + &volume("both") + &others), "--set one")?;
+    converges(&pool, &(volume("b") + &volume("both")), "--set two --prune")?;
+    converges(&pool, &volume("a"), "--set one --prune")?;
+    assert_eq!(
+        [names(&pool, "volume")?, names(&pool, "vm")?, names(&pool, "net")?],
+        ["a b both manual", "", ""]
+    );
+    converges(&pool, &volume("b"), "--set two --prune")?;
+    converges(&pool, &volume("c"), "--prune")?;
+    assert_eq!(names(&pool, "volume")?, "a b c");
+    pool.run("volume trash purge both")?;
+    assert_eq!(pool.items(&["volume", "trash", "list"])?.len(), 2);
+    Ok(())
+}

@@ -81,7 +81,7 @@ async fn begin(step: &Step, session: &Session) -> Result<Option<v1::Task>, Failu
     let wanted = match (step.action, &step.manifest) {
         (Action::Start, _) => return vm::start(name, client).await,
         (Action::Stop, _) => return vm::stop(name, client).await.map(Some),
-        (Action::Delete, _) => return objects::delete(step.kind, name.clone(), client).await.map(|()| None),
+        (Action::Delete, _) => return objects::delete(step, client).await.map(|()| None),
         (Action::Create | Action::Change, Some(manifest)) => &manifest.settings,
         _ => return Ok(None),
     };

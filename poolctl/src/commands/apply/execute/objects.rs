@@ -210,9 +210,12 @@ pub async fn backup_plan(step: &Step, wanted: &Settings, client: &Client) -> Res
     }
 }
 
-pub async fn delete(kind: Kind, name: String, client: &Client) -> Result<(), Failure> {
-    let meta = new_meta();
-    match kind {
+pub async fn delete(step: &Step, client: &Client) -> Result<(), Failure> {
+    let (meta, name) = (new_meta(), step.name.clone());
+    match step.kind {
+        Kind::Volume if step.is_recoverable => {
+            call!(client, Volumes, trash, v1::DeleteVolumeRequest { meta, volume: name }).await.map(drop)
+        }
         Kind::Network => {
             call!(client, Networks, delete, v1::DeleteNetworkRequest { meta, network: name }).await.map(drop)
         }

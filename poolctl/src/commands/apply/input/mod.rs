@@ -34,6 +34,8 @@ pub struct Input {
     pub errors: Vec<Failure>,
     /// An error for each file without a document, which counts only for `--prune`.
     pub empty_files: Vec<Failure>,
+    /// The files in directories that were not read.
+    pub skipped: Vec<String>,
     documents: usize,
     expanded_bytes: usize,
     /// Canonical paths, so that links can't repeat a file or form a loop.
@@ -89,13 +91,14 @@ impl Input {
     fn add_directory(&mut self, directory: &Path) -> io::Result<()> {
         let names: io::Result<BTreeSet<_>> =
             fs::read_dir(directory)?.map(|entry| Ok(entry?.file_name())).collect();
-        for name in names?.iter().filter(|name| !name.as_encoded_bytes().starts_with(b".")) {
-            let path = directory.join(name);
+        for name in names? {
+            let (path, is_hidden) = (directory.join(&name), name.as_encoded_bytes().starts_with(b"."));
             let extension = path.extension().unwrap_or_default();
-            if path.is_dir()
-                || ["yaml", "yml", "json"].iter().any(|known| extension.eq_ignore_ascii_case(known))
-            {
+            let is_known = ["yaml", "yml", "json"].iter().any(|known| extension.eq_ignore_ascii_case(known));
+            if !is_hidden && (is_known || path.is_dir()) {
                 self.add_path(&path);
+            } else if is_known || !is_hidden {
+                self.skipped.push(name_of(&path));
             }
         }
         Ok(())

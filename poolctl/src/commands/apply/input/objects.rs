@@ -8,7 +8,7 @@ use crate::{
     commands::apply::{
         manifest::{Manifest, Overridden},
         place::Place,
-        schema::{Kind, Type, is_chosen_by_pool, short},
+        schema::{FILES, Kind, Type, is_chosen_by_pool, short},
         settings::{Settings, is_blank},
     },
     failure::Failure,
@@ -166,6 +166,21 @@ fn field(manifest: &mut Manifest, written: &str, node: &Node) -> Result<(), Fail
     }
     let bad = |BadValue { line, cause }| place.at(line).invalid(format!("{object}: {written}: {cause}"));
     manifest.settings.set(key, values::parse(of, node).map_err(bad)?);
+    // A pool prints modes in decimal.
+    let modes = node
+        .items()
+        .iter()
+        .filter(|_| key == FILES && !manifest.is_printed)
+        .filter_map(|file| file.entries()?.get("mode"));
+    for (line, text) in modes.filter_map(|mode| Some((mode.line, mode.text()?))) {
+        if let (Ok(decimal @ 8..), Ok(_), false) =
+            (text.parse::<u32>(), u32::from_str_radix(text, 8), text.starts_with('0'))
+        {
+            place.at(line).warn(format!(
+                "{object}: `mode: {text}` is decimal, and means 0{decimal:o}; write 0{text} for octal"
+            ));
+        }
+    }
     match manifest.lines.insert(key, node.line) {
         Some(line) => {
             Err(manifest.invalid(key, format!("`{}` is also given in line {line}; remove one", short(key))))

@@ -16,7 +16,6 @@ use crate::{
 };
 use proto::v1;
 use serde_json::{Map, Value};
-use std::path::Path;
 
 pub fn complete(manifest: &mut Manifest, before: &Settings, current: &Current) -> Result<(), Failure> {
     let Some(first) = manifest.settings.first_of("container.") else { return Ok(()) };
@@ -30,7 +29,7 @@ pub fn complete(manifest: &mut Manifest, before: &Settings, current: &Current) -
             if is_unchanged(manifest.settings.text(IMAGE), present, current) {
                 manifest.settings.0.remove(IMAGE);
             }
-            keep_image_volumes(&mut manifest.settings, before, vm, present);
+            keep_image_volumes(&mut manifest.settings, before, vm);
         }
         None => manifest.require(manifest.settings.has(IMAGE), first, "a new container needs an `image`")?,
     }
@@ -63,15 +62,11 @@ fn is_unchanged(wanted: &str, present: &v1::ContainerImage, current: &Current) -
         || wanted.parse::<oci::Reference>().is_ok_and(|it| it.to_string() == present.reference)
 }
 
-/// Adds the volumes that the pool has created for the image, which stay unless another takes their path.
-fn keep_image_volumes(wanted: &mut Settings, before: &Settings, vm: &v1::Vm, image: &v1::ContainerImage) {
+/// Adds the volumes that the pool has created for this or an earlier image, which stay unless another takes their path.
+fn keep_image_volumes(wanted: &mut Settings, before: &Settings, vm: &v1::Vm) {
     let Some(mut mounts) = wanted.given::<Vec<Value>>(MOUNTS) else { return };
     for mount in before.items(MOUNTS) {
         if vm.own_disks.iter().any(|disk| mount["volume"] == **disk)
-            && image
-                .volumes
-                .iter()
-                .any(|path| mount["path"].as_str().map(Path::new) == Some(&Path::new("/").join(path)))
             && mounts.iter().all(|other| other["path"] != mount["path"] && other["volume"] != mount["volume"])
         {
             mounts.push(mount.clone());
@@ -120,4 +115,20 @@ fn files(manifest: &mut Manifest, before: &Settings) -> Result<(), Failure> {
     manifest.settings.set(FILES, files);
     manifest.settings.set(CONTENTS, contents);
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn volume_of_an_earlier_image_stays_mounted() {
+        let mounts = |list| Settings([(MOUNTS, list)].into());
+        let own = json!({"volume": "db-disk1", "path": "/data"});
+        let vm = v1::Vm { own_disks: vec!["db-disk1".into()], ..Default::default() };
+        let mut wanted = mounts(json!([]));
+        keep_image_volumes(&mut wanted, &mounts(json!([own, {"volume": "logs", "path": "/logs"}])), &vm);
+        assert_eq!(wanted.items(MOUNTS), [own]);
+    }
 }

@@ -2,6 +2,7 @@
 
 mod container;
 mod devices;
+mod disks;
 mod effects;
 mod prune;
 mod rules;
@@ -23,6 +24,7 @@ pub fn make(
     mut manifests: Vec<Manifest>,
     current: &Current,
     prune: Option<&Selector>,
+    set: Option<&str>,
 ) -> Result<Vec<Step>, Vec<Failure>> {
     manifests.retain(|manifest| is_managed(manifest, current));
     let vms = || manifests.iter().filter(|manifest| manifest.kind == Kind::Vm);
@@ -42,7 +44,7 @@ pub fn make(
     }
     if errors.is_empty() {
         if let Some(selector) = prune {
-            steps.extend(prune::steps(&manifests, current, &planner.booted, selector)?);
+            steps.extend(prune::steps(&manifests, current, &planner.booted, selector, set)?);
         }
         errors = devices::hand_over(&manifests, current, &planner.booted, &mut steps);
     }
@@ -111,6 +113,11 @@ impl Planner<'_> {
 fn is_managed(manifest: &Manifest, current: &Current) -> bool {
     if manifest.kind != Kind::Volume {
         return true;
+    }
+    // Kubernetes has resized or deleted the volumes that it created since they were printed.
+    if manifest.is_printed && proto::labels::is_claim_name(&manifest.name) && current.is_claim(&manifest.name)
+    {
+        return false;
     }
     let Some(volume) = current.volumes.get(&manifest.name) else { return !manifest.is_internal };
     let (is_managed, before) = (!prune::is_internal(volume), Settings::of(Kind::Volume, volume));

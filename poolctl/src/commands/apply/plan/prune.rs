@@ -10,7 +10,7 @@ use crate::{
     },
     failure::{Exit, Failure},
 };
-use proto::{labels::Selector, v1};
+use proto::{Feature, labels::Selector, v1};
 use std::{
     cmp::Reverse,
     collections::{BTreeMap, BTreeSet},
@@ -41,11 +41,11 @@ pub fn steps(
     current: &Current,
     booted: &BTreeSet<&str>,
     selector: &Selector,
+    set: Option<&str>,
 ) -> Result<Vec<Step>, Vec<Failure>> {
     let wanted: BTreeMap<_, _> = manifests.iter().map(|it| ((it.kind, &*it.name), &it.settings)).collect();
     let is_limited = !selector.is_empty() || !current.scope.is_empty();
-    let kinds: BTreeSet<Kind> =
-        manifests.iter().map(|it| it.kind).filter(|kind| kind.has_labels() || !is_limited).collect();
+    let kinds: BTreeSet<Kind> = manifests.iter().map(|it| it.kind).collect();
     let mut users = Users::default();
     wanted.iter().for_each(|(user, settings)| users.add(*user, settings));
     let (mut steps, mut errors, mut deleted) = (Vec::new(), Vec::new(), BTreeSet::new());
@@ -58,18 +58,43 @@ pub fn steps(
         // The disks of remaining VMs belong to them, and are not worth a line. A deleted VM leaves its firmware volume.
         let is_implied = volume.is_some_and(|volume| {
             matches!(user, Some((Kind::Vm, _)))
+                || current.is_claim(name)
                 || is_internal(volume) && !deleted.contains(&volume.attached_to)
         }) || kind == Kind::Vm && is_test_restore(name);
+        let holder = volume.and_then(|it| current.vms.get(it.attached_to.strip_prefix("vm ")?));
+        let loses_vm = volume.is_some_and(|it| deleted.contains(&it.attached_to));
+        let (own, others): (Vec<_>, Vec<_>) =
+            current.sets_of(kind, name).iter().partition(|it| Some(it.as_str()) == set);
+        let is_meant = match set {
+            None => kinds.contains(&kind),
+            Some(_) => {
+                !own.is_empty()
+                    || loses_vm && holder.is_some_and(|vm| vm.own_disks.iter().any(|disk| disk == name))
+            }
+        };
         if manifest.is_none()
             && !is_implied
-            && kinds.contains(&kind)
+            && is_meant
+            && (kind.has_labels() || !is_limited)
             && selector.matches(&settings.get("labels"))
         {
             let step = Step::new(kind, name, Action::Delete, Phase::Prune(Reverse(kind)));
-            let Some(cause) = reason_to_keep(settings, user, volume) else {
+            let is_replaced =
+                volume.is_some_and(|it| it.replaced) || kind == Kind::Vm && current.vms[name].replaced;
+            let cause = reason_to_keep(settings, user, volume)
+                .or_else(|| is_replaced.then(|| "it is the safety copy of a restore".to_owned()))
+                .or_else(|| others.first().map(|set| format!("set {set} owns it")))
+                .or_else(|| {
+                    holder
+                        .filter(|_| !loses_vm)
+                        .map(|vm| format!("it was a disk of vm {} until this run", vm.name))
+                });
+            let Some(cause) = cause else {
+                let is_recoverable =
+                    volume.is_some() && current.pool.feature_level >= Feature::SafePruning.level();
                 errors.extend(running.map(not_stopped));
                 deleted.insert(object);
-                steps.push(step);
+                steps.push(Step { is_recoverable, ..step });
                 continue;
             };
             steps.push(Step { action: Action::Keep, cause, ..step });

@@ -1,6 +1,6 @@
 //! Checks the manifest of a VM, and completes it so that it compares equal to the VM that it has created.
 
-use super::{container, rules};
+use super::{container, disks, rules};
 use crate::{
     commands::apply::{
         current::Current,
@@ -9,6 +9,7 @@ use crate::{
         settings::{Nic, Settings},
         step::{Action, Phase, Step},
     },
+    commands::container::values::sha256,
     failure::Failure,
     names,
 };
@@ -35,6 +36,7 @@ pub fn complete(manifest: &mut Manifest, before: &mut Settings, current: &Curren
     let vm = current.vms.get(&manifest.name);
     cloud_init(manifest, vm)?;
     container::complete(manifest, before, current)?;
+    disks::ignore_claims(&mut manifest.settings, current);
     match vm {
         Some(vm) => existing(manifest, before, vm, current)?,
         None if manifest.settings.has(IMAGE) => rules::size(manifest, DISK_SIZE, 0)?,
@@ -103,24 +105,9 @@ fn existing(
         manifest
             .warn("template", format!("`template` applies only to a new VM, and this one is from {origin}"));
     }
+    disks::keep(manifest, before, vm, current);
     let wanted = &mut manifest.settings;
-    let has_own_disks = wanted.0.remove("template").is_some() || wanted.has(DISK_SIZE);
-    if has_own_disks && let Some(listed) = wanted.given::<Vec<String>>("disks") {
-        // Release 0.2 did not record the disks that it created with a VM.
-        let is_own = |position, disk: &String| {
-            position == 0
-                || vm.own_disks.contains(disk)
-                || vm.own_disks.is_empty() && *disk == disk_name(&vm.name, position, |_| false)
-        };
-        let present = before.names("disks");
-        let mut disks = listed.clone();
-        for (position, disk) in present.into_iter().enumerate() {
-            if is_own(position, &disk) && !listed.contains(&disk) {
-                disks.insert(position.min(disks.len()), disk);
-            }
-        }
-        wanted.set("disks", disks);
-    }
+    wanted.0.remove("template");
     if wanted.has("nics") {
         wanted.set("nics", with_present_macs(wanted.nics(), before.nics()));
     }
@@ -166,12 +153,15 @@ fn cloud_init(manifest: &mut Manifest, vm: Option<&v1::Vm>) -> Result<(), Failur
         manifest.settings.0.retain(|key, _| !key.starts_with("seed."));
         return Ok(());
     };
-    // The pool reveals only the sizes of the texts.
-    let has_size = |key, bytes| (key, manifest.settings.text(key).len() as u64 == bytes);
+    // The pool reveals only the sizes of the texts, and the start of their digests.
+    let matches = |key, bytes, digest: &str| {
+        let text = manifest.settings.text(key);
+        (key, text.len() as u64 == bytes && sha256(text.as_bytes()).starts_with(digest))
+    };
     let fixed = [
         ("seed.user", manifest.settings.text("seed.user") == seed.user),
-        has_size("seed.user_data", seed.user_data_bytes),
-        has_size("seed.network_config", seed.network_config_bytes),
+        matches("seed.user_data", seed.user_data_bytes, &seed.user_data_digest),
+        matches("seed.network_config", seed.network_config_bytes, &seed.network_config_digest),
     ];
     for (key, is_same) in fixed {
         if manifest.settings.0.remove(key).is_some() && !is_same {

@@ -275,6 +275,13 @@ impl Change<'_> {
         if self.state.source_at(path).is_some_and(|other| other != source) {
             return Ok(());
         }
+        // An original in the trash gives up its identity like one that is replaced.
+        if let (BackupSource::Volume(id), Some(original)) = (source, self.state.id_in::<VolumeId>(path)) {
+            self.state.volumes.update(
+                |it| it.id != id && it.backed_up_as.unwrap_or(it.id) == original,
+                |it| it.backed_up_as = Some(id),
+            );
+        }
         match source {
             BackupSource::Vm(id) => self.vm_mut(id)?.backed_up_as = self.state.id_in(path),
             BackupSource::Volume(id) => self.volume_mut(id)?.backed_up_as = self.state.id_in(path),

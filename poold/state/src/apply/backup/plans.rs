@@ -120,7 +120,8 @@ impl PoolState {
         !(self.template_disks.contains(&volume.id)
             || self.holds_memory(volume)
             || self.vm_with_firmware_in(volume).is_some()
-            || volume.is_being_filled())
+            || volume.is_being_filled()
+            || volume.trashed.is_some())
     }
 
     /// Returns whether an active plan backs a source up to a target that this pool may write to.

@@ -92,7 +92,7 @@ impl PoolState {
             let vm = self.vms.values().find(|it| it.backed_up_as.unwrap_or(it.id) == id)?;
             Some(BackupSource::Vm(vm.id))
         } else if let Some(id) = self.id_in(path) {
-            let volume = self.volumes.values().find(|it| it.backed_up_as.unwrap_or(it.id) == id)?;
+            let volume = self.listed_volumes().find(|it| it.backed_up_as.unwrap_or(it.id) == id)?;
             Some(BackupSource::Volume(volume.id))
         } else {
             self.id_in(path).filter(|id| self.templates.contains(id)).map(BackupSource::Template)

@@ -5,6 +5,7 @@
 mod access;
 mod inheritance;
 mod protection;
+mod sets;
 mod settings;
 #[cfg(test)]
 mod tests;
@@ -43,6 +44,7 @@ impl Change<'_> {
 
     pub(super) fn dispatch_metadata(&mut self, command: &MetadataCommand) -> Applied {
         match command {
+            MetadataCommand::UpdateSet { name, add, remove } => self.update_set(name, add, remove),
             MetadataCommand::SetMetadata { object, change } => self.set_metadata(*object, change),
             MetadataCommand::CreateWith { creation, .. } => self.dispatch(&Command::from(&**creation)),
         }
@@ -52,6 +54,7 @@ impl Change<'_> {
 pub(super) fn describe(state: &PoolState, command: &MetadataCommand) -> Option<Action> {
     match command {
         MetadataCommand::CreateWith { creation, .. } => state.describe(&Command::from(&**creation)),
+        MetadataCommand::UpdateSet { name, .. } => Some(("apply-set.update", format!("apply set {name}"))),
         MetadataCommand::SetMetadata { object, .. } => {
             let action = match object {
                 Labelled::Vm(_) => "vm.metadata",

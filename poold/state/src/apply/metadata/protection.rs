@@ -46,7 +46,9 @@ fn at_risk(state: &PoolState, command: &Command) -> Option<Vec<Labelled>> {
             let earlier = vm.container.undo.as_ref()?.root;
             (Some(vm.id), vec![vm.spec.root().filter(|root| *root != earlier)?])
         }
-        Command::Volume(VolumeCommand::DeleteVolume { volume }) => (None, vec![*volume]),
+        Command::Volume(VolumeCommand::DeleteVolume { volume } | VolumeCommand::TrashVolume { volume }) => {
+            (None, vec![*volume])
+        }
         Command::Volume(VolumeCommand::RevertVolume { snapshot }) => {
             let volume = state.volumes.get(&state.snapshots.get(snapshot)?.volume)?;
             (volume.attached_to, vec![volume.id])

@@ -27,6 +27,9 @@ impl Change<'_> {
                 self.create_volume(name, *size, *replicas)
             }
             VolumeCommand::DeleteVolume { volume } => self.delete_volume(*volume),
+            VolumeCommand::TrashVolume { volume } => self.trash_volume(*volume),
+            VolumeCommand::UntrashVolume { volume, name } => self.untrash_volume(*volume, name),
+            VolumeCommand::PurgeVolume { volume } => self.purge_volume(*volume),
             VolumeCommand::RecordVolumeStart { volume, start } => self.record_volume_start(*volume, *start),
             VolumeCommand::RemoveFromIsr(change) => self.remove_from_isr(change),
             VolumeCommand::AddToIsr(change) => self.add_to_isr(change),
@@ -88,6 +91,7 @@ impl Change<'_> {
 fn used_as_disk(state: &PoolState, command: &VolumeCommand) -> Option<VolumeId> {
     match command {
         VolumeCommand::DeleteVolume { volume }
+        | VolumeCommand::TrashVolume { volume }
         | VolumeCommand::ResizeVolume { volume, .. }
         | VolumeCommand::ServeVolume { volume, .. }
         | VolumeCommand::ExportVolume { volume, .. }
@@ -113,6 +117,9 @@ pub(crate) fn volume_feature(command: &VolumeCommand) -> Feature {
         VolumeCommand::RecordDamage(_) => Feature::DamageReports,
         VolumeCommand::ScrubAdvanced { .. } => Feature::ScrubCursors,
         VolumeCommand::MoveReplica { .. } => Feature::ReplicaMoves,
+        VolumeCommand::TrashVolume { .. }
+        | VolumeCommand::UntrashVolume { .. }
+        | VolumeCommand::PurgeVolume { .. } => Feature::SafePruning,
         _ => Feature::Base,
     }
 }
@@ -125,7 +132,11 @@ pub(crate) fn describe_volume(state: &PoolState, command: &VolumeCommand) -> Opt
         VolumeCommand::LimitVolume { volume: id, .. } => ("volume.set", volume(state, *id)),
         VolumeCommand::SetVolume(set) => ("volume.set", volume(state, set.volume)),
         VolumeCommand::RaiseReplicas => ("volume.raise-replicas", "volumes".to_owned()),
-        VolumeCommand::DeleteVolume { volume: id } => ("volume.delete", volume(state, *id)),
+        VolumeCommand::UntrashVolume { volume: id, .. } => ("volume.untrash", volume(state, *id)),
+        VolumeCommand::PurgeVolume { volume: id } => ("volume.purge", volume(state, *id)),
+        VolumeCommand::DeleteVolume { volume: id } | VolumeCommand::TrashVolume { volume: id } => {
+            ("volume.delete", volume(state, *id))
+        }
         VolumeCommand::ImportVolume { name, .. } => ("volume.import", format!("volume {name}")),
         VolumeCommand::ExportVolume { volume: id, .. } => ("volume.export", volume(state, *id)),
         VolumeCommand::TakeSnapshot { volume: id, name } => {

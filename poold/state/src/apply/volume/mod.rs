@@ -17,3 +17,4 @@ mod snapshots;
 #[cfg(test)]
 pub(super) mod tests;
 mod transfer_sessions;
+mod trash;

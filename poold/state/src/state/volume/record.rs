@@ -119,6 +119,9 @@ pub struct Volume {
     /// Whether a guest has used the content without shutting down afterwards.
     #[serde(default, skip_serializing_if = "crate::form::is_default")]
     pub unclean: bool,
+    /// Set while the volume is in the trash.
+    #[serde(default, skip_serializing_if = "crate::form::is_default")]
+    pub trashed: Option<Trashed>,
 }
 
 /// A running move of a replica. Both stores are among the volume's replicas, but `to` does not count toward their number.
@@ -177,6 +180,7 @@ impl Volume {
             serial: None,
             backed_up_as: None,
             unclean: false,
+            trashed: None,
             scrub_cursors: Vec::new(),
             metadata: Default::default(),
         }
@@ -341,4 +345,13 @@ impl Volume {
     pub fn isr_member(&self, store: StoreId) -> Option<&IsrMember> {
         self.isr.iter().find(|member| member.store == store)
     }
+}
+
+/// A deleted volume that can still be restored.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Trashed {
+    /// The name that it had.
+    pub name: String,
+    /// Unix time at which it is purged.
+    pub until_ms: u64,
 }

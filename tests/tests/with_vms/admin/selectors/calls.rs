@@ -125,6 +125,12 @@ VmService/Create               OK               {"name": "made", "vcpus": 1, "me
 VmService/Delete               OK               {"vm": "made"}
 VmService/Import               OK               {"header": {"vms": {"vms": [{"vm": {"name": "appliance", "vcpus": 1, "memory_bytes": 67108864, "kernel": "probe", "disks": ["$-data"]}, "disks": [{"name": "root", "size_bytes": 1048576}]}]}}} {"end": {}}
 VolumeService/Delete           VOLUME_IN_USE    {"volume": "$-data"}
+VolumeService/Trash            VOLUME_IN_USE    {"volume": "$-data"}
+VolumeService/ListTrash        OK               {}
+VolumeService/Untrash          VOLUME_NOT_FOUND {"volume": "$-data"}
+VolumeService/Purge            VOLUME_NOT_FOUND {"volume": "$-data"}
+MetadataService/UpdateSet      ours-vm          {"name": "files", "add": ["vm ours-vm", "vm secret-vm"]}
+MetadataService/ShowSets       ours-vm          {}
 VmService/Delete               NOT_STOPPED      {"vm": "$-vm"}
 
 BackupService/Run              OK               {"source": "$-cold"}

@@ -261,6 +261,7 @@ impl RecoveryReconciler<'_> {
     /// Restarts all retention periods, because the recovered state doesn't know which data has been used since.
     fn restart_retention(&mut self) {
         self.change.restart_container_retention();
+        self.change.restart_trash_retention();
         let state = &mut *self.change.state;
         // Clear the lost-found records. The hosts then report that data as new, which restarts its retention period.
         state.unclaimed = Table::default();

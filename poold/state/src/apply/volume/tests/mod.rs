@@ -10,3 +10,4 @@ pub(crate) mod replicas;
 mod scrub;
 mod services;
 pub(crate) mod snapshots;
+mod trash;
