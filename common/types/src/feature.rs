@@ -146,6 +146,8 @@ pub enum Feature {
     CompleteRestores,
     /// Pruned volumes go to a trash, and named sets of files own their objects.
     SafePruning,
+    /// A request ID belongs to one user and one content, and a NIC gets the address that a request names.
+    BoundRequests,
     /// The pool records the progress of scrubs.
     ScrubCursors,
     /// After a blackout, a VM boots from its flushed writes although the host of a replica stays down.
@@ -224,6 +226,7 @@ impl Feature {
             | Self::ReplicaMoves
             | Self::CompleteRestores
             | Self::SafePruning
+            | Self::BoundRequests
             | Self::ScrubCursors
             | Self::FlushedBoots
             | Self::PartialDeliveries => 7,

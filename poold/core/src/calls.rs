@@ -75,6 +75,12 @@ impl BufferedRequest {
         &self.content
     }
 
+    /// Replaces the body.
+    pub fn set_content(&mut self, content: Vec<u8>) {
+        self.parts.headers.remove("content-length");
+        self.content = content.into();
+    }
+
     /// Builds a new HTTP request from the buffered head and body, so that the call can be served again.
     pub fn request(&self) -> Request<Body> {
         Request::from_parts(self.parts.clone(), Body::new(Full::new(self.content.clone())))

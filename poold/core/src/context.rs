@@ -146,7 +146,8 @@ impl NodeContext {
         let request_id = meta.map(|meta| meta.request_id).filter(|id| !id.is_empty());
         let meta = ProposeMeta { request_id, principal: principal.to_string() };
         await_store_reports(self.consensus.watch()).await;
-        let request_id = meta.request_id.clone().unwrap_or_default();
+        let request_id =
+            meta.request_id.as_deref().map_or("", pool_state::state::request::client_id).to_owned();
         let proposed = self.consensus.propose(command, meta).await;
         let (index, outcome) =
             proposed.map_err(|error| crate::scope::redact(&self.consensus.unfiltered(), error.into()))?;

@@ -19,6 +19,11 @@ fn meta(id: &str) -> Option<RequestMeta> {
     Some(RequestMeta { request_id: id.to_owned() })
 }
 
+/// Returns a request ID as the pool records it. A refusal holds for any content.
+fn of_admin(id: &str) -> String {
+    format!("{id}{}", pool_state::state::request::binding("admin", &[]))
+}
+
 async fn cordon(client: &mut HostServiceClient<Channel>, id: &str, host: &str) -> Result<(), Status> {
     let request = HostChangeRequest { meta: meta(id), host: host.to_owned(), partial: false };
     client.cordon(request).await.map(drop)
@@ -30,7 +35,7 @@ async fn what_was_refused_for_its_name_is_not_done_when_the_name_means_something
     let mut first = HostServiceClient::new(pool.admin_channel(0).await);
     let refused = cordon(&mut first, "r1", "h2").await.unwrap_err();
     assert_eq!(refused.code(), Code::NotFound);
-    assert!(pool.hosts[0].consensus().local().requests.is_refused("r1"));
+    assert!(pool.hosts[0].consensus().local().requests.is_refused(&of_admin("r1")));
     pool.grow().await;
     // A late duplicate of the refused request `r1` must be refused by both hosts, although the host `h2` that it names
     // now exists.
@@ -63,7 +68,7 @@ async fn a_refusal_in_the_log_leaves_no_second_entry_and_one_without_an_id_none(
     let revoke = |id| RevokeJoinTokenRequest { meta: meta(id), id: 9_999 };
     client.revoke_join_token(revoke("r1")).await.unwrap_err();
     let after = consensus.read_linearizable().await.unwrap();
-    assert!(after.requests.is_refused("r1"));
+    assert!(after.requests.is_refused(&of_admin("r1")));
     assert_eq!(after.revision, before.revision + 1);
     cordon(&mut client, "", "h9").await.unwrap_err();
     let last = consensus.read_linearizable().await.unwrap();
@@ -88,9 +93,11 @@ async fn what_was_done_elsewhere_meanwhile_is_not_refused() {
         let mut content = vec![0];
         content.extend((message.len() as u32).to_be_bytes());
         content.extend(message);
-        let asked = Request::new(Body::new(Full::new(Bytes::from(content))));
+        let asked = Request::post("/pool.v1.HostService/CreateJoinToken")
+            .body(Body::new(Full::new(Bytes::from(content))))
+            .unwrap();
         let consensus = pool.hosts[0].consensus().clone();
-        let answer = serve(service, asked, consensus, Principal::User("ann".to_owned())).await.unwrap();
+        let answer = serve(service, asked, consensus, Principal::User("admin".to_owned())).await.unwrap();
         let status = Status::from_header_map(answer.headers()).unwrap();
         assert_eq!(status.code(), code, "{status:?}");
         assert_eq!(served.load(Ordering::SeqCst), 2);

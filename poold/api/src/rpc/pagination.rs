@@ -3,6 +3,7 @@
 //! A page token names the last object returned, not an offset, so concurrent creations and deletions neither repeat nor
 //! hide other objects.
 
+use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
 use poold_core::status::detailed;
 use proto::v1::{
     AccessToken, Alert, AuditRecord, AuditRequest, AuditResponse, BackupPlan, Cluster, Disk, Event, Group,
@@ -126,12 +127,20 @@ fn cut<T>(
         return String::new();
     }
     items.truncate(size);
-    items.last().map(place).map(|(number, text)| format!("{number} {text}")).unwrap_or_default()
+    items
+        .last()
+        .map(place)
+        .map(|(number, text)| format!("{number}.{}", URL_SAFE_NO_PAD.encode(text)))
+        .unwrap_or_default()
 }
 
 fn parse_token(token: &str) -> Option<SortKey> {
-    let (number, text) = token.split_once(' ')?;
-    Some((number.parse().ok()?, text.to_owned()))
+    // Hosts of release 0.3 separate the plain text by a space.
+    if let Some((number, text)) = token.split_once(' ') {
+        return Some((number.parse().ok()?, text.to_owned()));
+    }
+    let (number, text) = token.split_once('.')?;
+    Some((number.parse().ok()?, String::from_utf8(URL_SAFE_NO_PAD.decode(text).ok()?).ok()?))
 }
 
 /// Selects the objects that the requested page can hold, and one more to show that another page follows. `objects` are

@@ -18,12 +18,14 @@ use crate::access::{Access, access_of};
 use futures::future::{BoxFuture, Either};
 use pool_state::features::Feature;
 use pool_state::state::Role;
-use pool_state::{Command, Rejection, command::Govern};
+use pool_state::state::request::{binding, client_id};
+use pool_state::{Command, PoolState, Rejection, command::Govern};
 use poold_core::auth::{Principal, principal_among};
 use poold_core::calls::{BufferedRequest, descriptors, methods, take_ready};
 use poold_core::consensus::{Consensus, ProposeError, ProposeMeta};
 use poold_core::status;
 use prost::Message as _;
+use prost_reflect::{DescriptorPool, DynamicMessage};
 use proto::limits::GRPC_MESSAGE_BYTES_MAX;
 use proto::v1::RequestMeta;
 use std::collections::BTreeSet;
@@ -85,6 +87,46 @@ fn request_id(content: &[u8]) -> Option<String> {
     }
     let begin = RequestPrefix::decode(message).ok()?;
     begin.meta.map(|meta| meta.request_id).filter(|id| !id.is_empty())
+}
+
+/// Binds a request's ID to its user and its content, so that no handler can take another request's answer for its own.
+fn bind_request_id(
+    request: &mut BufferedRequest,
+    path: &str,
+    state: &PoolState,
+    asker: &Principal,
+) -> Result<(), Status> {
+    static API: LazyLock<DescriptorPool> =
+        LazyLock::new(|| DescriptorPool::decode(proto::DESCRIPTORS).expect("the descriptors are our own"));
+    let Some(id) = request_id(request.content()) else { return Ok(()) };
+    // The first attempt may have come before the feature level rose.
+    if !state.has_feature(Feature::BoundRequests) || state.requests.is_unbound(&id) {
+        return Ok(());
+    }
+    let message = &request.content()[FRAME_BYTES..];
+    // The entries of a map have no fixed order in Protobuf, so a retry may differ in its bytes.
+    let canonical = || {
+        let (service, name) = path[1..].split_once('/')?;
+        let method = API.get_service_by_name(service)?.methods().find(|it| it.name() == name)?;
+        let mut json = serde_json::to_value(DynamicMessage::decode(method.input(), message).ok()?).ok()?;
+        json.sort_all_objects();
+        Some(format!("{path} {json}"))
+    };
+    let (Some(content), Principal::User(user) | Principal::Token { user, .. }) = (canonical(), asker) else {
+        return Ok(());
+    };
+    let request_id = id + &binding(user, content.as_bytes());
+    check_not_reused(state, &request_id)?;
+    // Of two values for one field, the later counts.
+    let meta = RequestPrefix { meta: Some(RequestMeta { request_id }) }.encode_to_vec();
+    let length = (message.len() + meta.len()) as u32;
+    request.set_content([&[0], &length.to_be_bytes()[..], message, &meta].concat());
+    Ok(())
+}
+
+fn check_not_reused(state: &PoolState, id: &str) -> Result<(), Status> {
+    let rejection = || status::rejected(&Rejection::RequestIdReused { request_id: client_id(id).to_owned() });
+    if state.requests.is_reused(id) { Err(rejection()) } else { Ok(()) }
 }
 
 /// Returns whether a status code is a definitive refusal. After other errors the outcome is unknown, and the client's
@@ -186,16 +228,23 @@ where
     S: Service<Request<Body>, Response = Response<B>> + Clone,
     B: Default,
 {
-    let Ok(whole) = BufferedRequest::read(request).await else {
+    let path = request.uri().path().to_owned();
+    let Ok(mut whole) = BufferedRequest::read(request).await else {
         let text = format!("the request was interrupted, or has more than {GRPC_MESSAGE_BYTES_MAX} bytes");
         return Ok(Status::invalid_argument(text).into_http());
     };
+    if let Err(status) = bind_request_id(&mut whole, &path, &consensus.unfiltered(), &asker) {
+        return Ok(status.into_http());
+    }
     let response = service.call(whole.request()).await?;
     let id = request_id(whole.content()).filter(|_| refused(&response));
     let Some(id) = id else { return Ok(response) };
     match record_refusal(&consensus, &id, asker).await {
         Ok(RecordedOutcome::Refused) => Ok(response),
         Ok(RecordedOutcome::Done) => {
+            if let Err(status) = check_not_reused(&consensus.unfiltered(), &id) {
+                return Ok(status.into_http());
+            }
             std::future::poll_fn(|context| service.poll_ready(context)).await?;
             let again = service.call(whole.request()).await?;
             Ok(if refused(&again) { done_before(&id).into_http() } else { again })
@@ -235,7 +284,7 @@ fn done_before(id: &str) -> Status {
     status::detailed(
         Code::DeadlineExceeded,
         "OUTCOME_UNKNOWN",
-        &format!("request {id}"),
+        &format!("request {}", client_id(id)),
         "check the object; use a new request ID for a new change",
         DONE_BEFORE,
     )

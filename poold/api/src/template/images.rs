@@ -66,7 +66,9 @@ impl ImageApi {
         let state = context.read().await?;
         // Answer a retried request with its original outcome. A second proposal could differ in which hosts hold the
         // image.
-        if let Some(Outcome::Image(image)) = views::answered(&state, header.meta.as_ref()) {
+        if let Some(Outcome::Image(image)) = views::answered(&state, header.meta.as_ref())
+            && state.images.get(&image).is_none_or(|it| (&it.name, it.blake3) == (&header.name, digest))
+        {
             return Ok(views::image(&state, views::found(state.image(image))?));
         }
         let holders = push(store, &context.clients, &state, context.host, digest).await.map_err(|error| {

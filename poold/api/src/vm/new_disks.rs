@@ -45,7 +45,9 @@ pub async fn add(
         let meta = (!request_id.is_empty()).then(|| RequestMeta { request_id: derived.to_string() });
         // The VM of a retry comes from the recorded outcome, which may be that of another request with this ID.
         if !is_named && views::answered(&state, meta.as_ref()).is_none() {
-            return views::found(Err(Rejection::RequestIdReused { request_id: request_id.to_owned() }));
+            return views::found(Err(Rejection::RequestIdReused {
+                request_id: pool_state::state::request::client_id(request_id).to_owned(),
+            }));
         }
         (_, state) = context
             .change(principal, meta, command)

@@ -111,7 +111,7 @@ fn log_applied(
     (action, object): (&str, &str),
     result: &std::result::Result<Outcome, Rejection>,
 ) {
-    let request = entry.request_id.as_deref().unwrap_or_default();
+    let request = entry.request_id.as_deref().map_or("", pool_state::state::request::client_id);
     let by = &entry.principal;
     match result {
         Ok(Outcome::Task(task) | Outcome::Migration { task, .. }) => {

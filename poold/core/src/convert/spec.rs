@@ -76,7 +76,8 @@ pub fn with_changes(state: &PoolState, mut spec: VmSpec, named: v1::VmSpec) -> R
     spec.priority = ha_priority.map_or(Ok(spec.priority), priority)?;
     for nic in nics {
         let network = found(state.resolve_network(&nic.network))?.id;
-        spec.nics.push(NicSpec { mac: mac(&nic.mac)?, ..NicSpec::on(network) });
+        let new = NicSpec { mac: mac(&nic.mac)?, ..NicSpec::on(network) };
+        spec.nics.push(NicSpec { ip: requested_address(state, &new, &nic.ip)?, ..new });
     }
     if let Some(profile) = profile {
         spec.cpu_profile = cpu_profile(&profile)?;
@@ -394,6 +395,32 @@ fn priority(number: u32) -> Result<u8, Status> {
     let priority = u8::try_from(number).ok().filter(|_| range.contains(number.into()));
     priority
         .ok_or_else(|| Status::invalid_argument(format!("ha priority {number} is not in the range {range}")))
+}
+
+/// Returns the IP address that a request names for a NIC, which must be free or belong to its MAC address already.
+fn requested_address(
+    state: &PoolState,
+    nic: &NicSpec,
+    text: &str,
+) -> Result<Option<std::net::Ipv4Addr>, Status> {
+    let is_usable =
+        |ip: &_| state.has_feature(proto::Feature::BoundRequests) && state.is_address_free(nic, *ip);
+    let is_present = |it: &NicSpec| it.mac == nic.mac && it.ip.is_some_and(|ip| ip.to_string() == text);
+    if text.is_empty() || state.vms.values().flat_map(|vm| &vm.spec.nics).any(is_present) {
+        return Ok(None);
+    }
+    let (cause, remedy) =
+        ("it is not a free address in the range of the NIC's network", "choose another one, or omit `ip`");
+    let refusal = || {
+        crate::status::detailed(
+            tonic::Code::InvalidArgument,
+            "BAD_ADDRESS",
+            &format!("address {text:.64}"),
+            remedy,
+            cause,
+        )
+    };
+    text.parse().ok().filter(is_usable).map(Some).ok_or_else(refusal)
 }
 
 #[cfg(test)]

@@ -4,6 +4,7 @@ use crate::{
     command::Command,
     features::Feature,
     scope::USER_PREFIX,
+    state::request::client_id,
     state::{AuditRecord, PoolState},
 };
 use types::{HostId, SnapshotId, TaskId, VmId, VolumeId};
@@ -31,7 +32,7 @@ pub(super) fn record(before: &PoolState, index: u64, entry: &crate::Entry) -> Op
         revision: index,
         time_ms: entry.time_ms,
         principal: entry.principal.clone(),
-        request_id: entry.request_id.clone().unwrap_or_default(),
+        request_id: entry.request_id.as_deref().map_or("", client_id).to_owned(),
         action: action.to_owned(),
         object,
     })

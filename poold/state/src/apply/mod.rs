@@ -48,6 +48,7 @@ use crate::{
     limits::TEXT_BYTES_MAX,
     outcome::Outcome,
     rejection::{ObjectKind, Rejection, check_length, check_range},
+    state::request::client_id,
     state::{Answer, Event, EventKind, Host, Migration, PoolState, Table, Vm, Volume},
 };
 use std::fmt::Display;
@@ -73,10 +74,13 @@ impl PoolState {
             return if entry.repeats(&answer.command_hash) {
                 Ok(answer.outcome)
             } else {
-                Err(Rejection::RequestIdReused { request_id: id.clone() })
+                Err(Rejection::RequestIdReused { request_id: client_id(id).to_owned() })
             };
         }
         let id = entry.request_id.as_deref().unwrap_or_default();
+        if self.requests.is_reused(id) {
+            return Err(Rejection::RequestIdReused { request_id: client_id(id).to_owned() });
+        }
         if self.requests.is_refused(id) {
             return self.refuse_again(index, entry);
         }

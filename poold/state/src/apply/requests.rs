@@ -14,6 +14,7 @@ use crate::{
     outcome::Outcome,
     rejection::{Rejection, VmRejection},
     state::PoolState,
+    state::request::client_id,
 };
 
 /// Returns whether the rejection of a log entry is recorded under its request ID. Only requests by users qualify.
@@ -41,7 +42,7 @@ impl PoolState {
             return Ok(Outcome::Done);
         }
         self.clone().change(index, entry)?;
-        let request_id = entry.request_id.clone().unwrap_or_default();
+        let request_id = entry.request_id.as_deref().map_or("", client_id).to_owned();
         Err(GovernRejection::RefusedBefore { request_id }.into())
     }
 }

@@ -7,6 +7,7 @@ use crate::{
     limits::TASKS_MAX,
     outcome::Outcome,
     rejection::Rejection,
+    state::request::client_id,
     state::{EventKind, HostMaintenance, MigrationOutcome, StopMode, Task, TaskKind, TaskState},
 };
 use types::{HostId, TaskId, VmId, VolumeId};
@@ -59,7 +60,7 @@ impl Change<'_> {
             vm,
             object,
             principal: self.principal.to_owned(),
-            request_id: self.request_id.to_owned(),
+            request_id: client_id(self.request_id).to_owned(),
             executor,
             state: TaskState::Running,
             created_ms: self.time_ms,

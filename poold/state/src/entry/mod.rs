@@ -22,6 +22,7 @@ use crate::{
     command::Command,
     limits::{PRINCIPAL_BYTES_MAX, REQUEST_ID_BYTES_MAX},
     named,
+    state::request::client_id,
 };
 use serde::{
     Deserialize, Deserializer, Serialize, Serializer,
@@ -98,9 +99,9 @@ impl Entry {
     /// Fails if a field or the whole entry is too long.
     pub fn encode(&self) -> Result<Vec<u8>, EntryError> {
         if let Some(id) = &self.request_id
-            && !(1..=REQUEST_ID_BYTES_MAX).contains(&id.len())
+            && !(1..=REQUEST_ID_BYTES_MAX).contains(&client_id(id).len())
         {
-            return Err(EntryError::RequestIdLength { bytes: id.len() });
+            return Err(EntryError::RequestIdLength { bytes: client_id(id).len() });
         }
         if self.principal.len() > PRINCIPAL_BYTES_MAX {
             return Err(EntryError::PrincipalLength { bytes: self.principal.len() });

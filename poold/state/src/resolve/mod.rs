@@ -395,13 +395,14 @@ fn named<'a, K: Ord + Clone + fmt::Display, V: Clone>(
 }
 
 /// Selects the candidate that `text` refers to. An exact match wins over prefixes. If one object's name is another's
-/// id, the reference is ambiguous.
+/// id, the reference is ambiguous. A leading `=` rules out prefixes.
 fn choose<'a, V>(
     kind: ObjectKind,
     text: &str,
     candidates: &[Candidate<'a, V>],
     needed: MatchMode,
 ) -> Result<&'a V, Unresolved> {
+    let (text, needed) = text.strip_prefix('=').map_or((text, needed), |exact| (exact, MatchMode::Exact));
     let is_whole = |it: &&Candidate<'a, V>| !text.is_empty() && (it.name == text || it.id == text);
     let begins = |it: &&Candidate<'a, V>| {
         needed == MatchMode::Prefix

@@ -17,6 +17,28 @@ use crate::{
 use imbl::{OrdMap, OrdSet, Vector};
 use serde::{Deserialize, Serialize};
 
+/// Separates the parts of a bound request ID: the client's ID, a hash of its user, and a hash of its request.
+const SEPARATOR: char = '\u{1f}';
+const HASH_DIGITS: usize = 16;
+
+/// Returns the text that binds a client's ID to its user and its content, when appended to it.
+#[must_use]
+pub fn binding(user: &str, content: &[u8]) -> String {
+    [user.as_bytes(), content]
+        .map(|it| format!("{SEPARATOR}{:.HASH_DIGITS$}", blake3::hash(it).to_hex().as_str()))
+        .concat()
+}
+
+fn without_hash(id: &str) -> Option<&str> {
+    id.rsplit_once(SEPARATOR).filter(|(_, hash)| hash.len() == HASH_DIGITS).map(|(rest, _)| rest)
+}
+
+/// Returns an ID as its client has sent it.
+#[must_use]
+pub fn client_id(id: &str) -> &str {
+    without_hash(id).and_then(without_hash).unwrap_or(id)
+}
+
 /// The results of the most recent requests, by request id.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 pub struct RequestTable {
@@ -66,7 +88,21 @@ impl RequestTable {
     /// Returns whether the request with this id is recorded as rejected.
     #[must_use]
     pub fn is_refused(&self, request_id: &str) -> bool {
-        self.refused.ids.contains(request_id)
+        self.refused.ids.contains(without_hash(request_id).unwrap_or(request_id))
+    }
+
+    /// Returns whether a client's ID has an outcome that was recorded without a binding.
+    #[must_use]
+    pub fn is_unbound(&self, id: &str) -> bool {
+        !id.contains(SEPARATOR) && (self.get(id).is_some() || self.is_refused(id))
+    }
+
+    /// Returns whether the user of a bound ID has used it for a request with other content.
+    #[must_use]
+    pub fn is_reused(&self, request_id: &str) -> bool {
+        let Some(prefix) = without_hash(request_id) else { return false };
+        let first = self.answers.range(format!("{prefix}{SEPARATOR}")..).next();
+        first.is_some_and(|(other, _)| other != request_id && without_hash(other) == Some(prefix))
     }
 
     /// Returns the number of accepted requests whose results are stored.
@@ -100,7 +136,7 @@ impl RequestTable {
 
     /// Records a rejected request. A request without an id can't be retried and is not recorded.
     pub(crate) fn refuse(&mut self, request_id: &str) {
-        let refused = &mut self.refused;
+        let (refused, request_id) = (&mut self.refused, without_hash(request_id).unwrap_or(request_id));
         if request_id.is_empty() || refused.ids.insert(request_id.to_owned()).is_some() {
             return;
         }

@@ -120,7 +120,11 @@ fn a_vm_from_a_template_gets_its_disks_password_and_host() -> Result<()> {
 #[test]
 fn new_disks_are_created_once_or_not_at_all() -> Result<()> {
     let _turn = in_turn();
-    let pool = Pool::builder().hosts(1).start()?;
+    [6, 7].into_iter().try_for_each(create_new_disks)
+}
+
+fn create_new_disks(level: u32) -> Result<()> {
+    let pool = Pool::builder().hosts(1).feature_level(level).start()?;
     pool.create_volume("db-disk1", "1MiB", 1)?;
     Runtime::new()?.block_on(async {
         let mut vms =
@@ -142,9 +146,11 @@ fn new_disks_are_created_once_or_not_at_all() -> Result<()> {
         }
         assert_eq!(pool.items(&["volume", "list"])?.len(), 3);
 
-        // The first request stands for one that was interrupted after its first disk.
         let set = |sizes| SetVmRequest { meta: Some(meta("set")), ..rename(sizes) };
-        vms.set(set(vec![MIB])).await?;
+        // This stands for a request that was interrupted after its first disk. From level 7, an ID has only one content.
+        if level == 6 {
+            vms.set(set(vec![MIB])).await?;
+        }
         for _ in 0..2 {
             assert_eq!(
                 vms.set(set(vec![MIB, 2 * MIB])).await?.get_ref().disks[3..],

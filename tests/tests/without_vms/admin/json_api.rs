@@ -157,6 +157,7 @@ fn curl_manages_a_pool() -> Result<()> {
     changes_are_idempotent_and_audited(&admin)?;
     an_export_returns_the_imported_data(&admin)?;
     bad_requests_are_explained(&admin)?;
+    requests_get_exactly_what_they_name(&pool, &admin)?;
     a_token_has_its_role_until_it_is_revoked(&pool, &admin)?;
     a_cookie_works_only_for_its_own_page(&pool, &admin)?;
     plain_http_is_redirected(&admin.address)?;
@@ -202,6 +203,8 @@ fn changes_are_idempotent_and_audited(admin: &Client) -> Result<()> {
         page["volumes"].as_array().is_some_and(|it| it.len() == 1) && page["next_page_token"] != "",
         "{page}"
     );
+    let token = page["next_page_token"].as_str().unwrap_or_default();
+    admin.send(&format!("VolumeService/List?page_token={token}"), &[])?.json(200)?;
     let meta = json!({ "request_id": "snapshot" });
     let task = admin
         .post("SnapshotService/Create", &json!({ "meta": meta, "volume": "data", "name": "first" }))?
@@ -312,5 +315,27 @@ fn plain_http_is_redirected(address: &str) -> Result<()> {
     let answer = Answer::of(&url, &[])?;
     assert_eq!((answer.status, answer.header("location")), (307, Some(&*url.replace("http:", "https:"))));
     assert_eq!(Answer::of(&url, &["-Hauthorization: Bearer secret"])?.status, 400);
+    Ok(())
+}
+
+fn requests_get_exactly_what_they_name(pool: &Pool, admin: &Client) -> Result<()> {
+    admin.send("VolumeService/Show?ref=dat", &[])?.json(200)?;
+    admin.send("VolumeService/Show?ref==dat", &[])?.json(404)?;
+    pool.run("net create lan --bridge br-none --subnet 192.0.2.0/24 --range 192.0.2.10-192.0.2.99")?;
+    pool.import_probe()?;
+    pool.run("vm create one --kernel probe --vcpus 1 --memory 64MiB")?;
+    pool.run("vm create two --kernel probe --vcpus 1 --memory 64MiB")?;
+    let set = |id: &str, vm: &str, ip: &str| json!({ "meta": { "request_id": id }, "vm": vm, "spec": { "nics": [{ "network": "lan", "ip": ip }] } });
+    for _ in 0..2 {
+        let vm = admin.post("VmService/Set", &set("loop", "one", "192.0.2.50"))?.json(200)?;
+        assert_eq!((&vm["spec"]["nics"][0]["ip"], vm["spec"]["nics"].get(1)), (&json!("192.0.2.50"), None));
+    }
+    admin.post("VmService/Set", &set("taken", "two", "192.0.2.50"))?.json(400)?;
+    let other = set("loop", "two", "192.0.2.51");
+    assert_eq!(admin.post("VmService/Set", &other)?.json(409)?["reason"], "REQUEST_ID_REUSED");
+    pool.run(&format!("user create bea --role operator --out {}/bea.toml", pool.dir().display()))?;
+    let token = pool.run("user token create bea --role operator")?;
+    let header = format!("-Hauthorization: Bearer {}", token["token"].as_str().unwrap_or_default());
+    assert_eq!(Client::new(pool, vec![header]).post("VmService/Set", &other)?.json(200)?["name"], "two");
     Ok(())
 }

@@ -155,7 +155,9 @@ impl PoolState {
         spec
     }
 
-    fn is_address_free(&self, nic: &NicSpec, ip: Ipv4Addr) -> bool {
+    /// Returns whether the pool may assign an address on a NIC's network.
+    #[must_use]
+    pub fn is_address_free(&self, nic: &NicSpec, ip: Ipv4Addr) -> bool {
         let Some(network) = self.networks.get(&nic.network) else { return false };
         network.addressing.as_ref().is_some_and(|addressing| {
             self.free_addresses(network, addressing, self.allocated_addresses(network.id)).has(ip)

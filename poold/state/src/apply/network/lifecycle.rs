@@ -173,7 +173,12 @@ impl Change<'_> {
                 .filter(|own| own.network == nic.network && (own.mac == mac || own.ip == nic.ip))
                 .filter(|own| others.iter().all(|it| (it.network, it.ip) != (own.network, own.ip)))
                 .find_map(|own| own.ip);
-            let ip = match (&network.addressing, own_ip) {
+            let asked = nic.ip.filter(|ip| {
+                self.state.has_feature(Feature::BoundRequests)
+                    && self.state.is_address_free(nic, *ip)
+                    && others.iter().all(|it| (it.network, it.ip) != (nic.network, nic.ip))
+            });
+            let ip = match (&network.addressing, asked.or(own_ip)) {
                 (None, _) => None,
                 (Some(_), Some(ip)) => Some(ip),
                 (Some(addressing), None) => Some(self.free_address(network, addressing, &nics)?),

@@ -153,7 +153,7 @@ VolumeService/Create           OUTSIDE_SELECTOR {"name": "gift", "size_bytes": 1
 BackupService/Run              OUTSIDE_SELECTOR {"source": "pool/"}
 VmService/Show                 NOT_FOUND        {"ref": "(hidden)"}
 VmService/Start                NOT_FOUND        {"vm": "secrte-vm"}
-VmService/Set                  of-the-admin     {"vm": "clone", "name": "renamed", "meta": {"request_id": "of-the-admin"}}
+VmService/Set                  clone-disk0      {"vm": "clone", "name": "clone", "meta": {"request_id": "of-the-admin"}}
 "#;
 
 /// The calls that need no credentials, so that no selector applies.
