@@ -219,7 +219,7 @@ fn volume_and_image() {
             "health": "healthy", "problem": "", "pending": "", "origin": "base@gold", "snapshots": ["before"],
             "replicas": [{"host": "h1", "state": "syncing", "used_bytes": 4096, "sync": sync,
                 "disk": "h1:/mnt/ssd2", "since_ms": 0}],
-            "replicas_wanted": 1, "used_bytes": 8192, "physical_bytes": 12288,
+            "replicas_wanted": 1, "used_bytes": 8192, "physical_bytes": 12288, "replaced": false, "serial": "",
             "scrub": scrub("task-30", 5, 0, 0, 10.1, 0), "last_scrub": scrub("task-29", 9, 2, 1, 100.0, 7),
             "io": {"reads": 1, "read_bytes": 2, "writes": 3, "written_bytes": 4},
             "isr_version": 3, "nbd": nbd, "iops_max": 50, "bytes_per_s_max": 0, "revision": 8,
@@ -300,7 +300,7 @@ fn vm_and_console() {
         shape(&vm),
         json!({"id": "vm-17", "name": "a", "state": "running", "host": "h2", "epoch": 3, "vcpus": 1,
             "memory_bytes": 512 << 20, "disks": ["data"], "kernel": "probe", "initrd": "", "cmdline": "disk=1",
-            "ha": "restart", "problem": "", "revision": 11, "ha_priority": 100, "home": "h1",
+            "ha": "restart", "problem": "", "revision": 11, "ha_priority": 100, "home": "h1", "replaced": false,
             "nics": [{"network": "lan", "mac": "0a:00:00:00:00:01", "ip": "10.7.0.2", "guest_addresses": []}],
             "cpu_profile": "host", "boot_notes": ["root=LABEL=r is from /etc/fstab"], "created_ms": 6, "power_was_cut": true,
             "since_ms": 8, "boot_memory_bytes": 256 << 20, "own_disks": ["data"], "machine": "builtin", "pc": null,
@@ -431,7 +431,7 @@ fn plan_task_and_event() {
             "memory_bytes": 4096, "predicted_ms": 10.0, "predicted_blackout_ms": 1.5, "predicted_bytes": 2048})
     );
     let task = v1::Task {
-        notes: vec!["only for standard error".into()],
+        notes: vec!["it will boot".into()],
         id: 20,
         kind: "vm.start".into(),
         state: "done".into(),
@@ -458,7 +458,7 @@ fn plan_task_and_event() {
         json!({"id": "task-20", "operation": "vm.start", "state": "done", "phase": "", "objects": ["vm a"],
             "error": "", "created_ms": 1, "ended_ms": 2, "principal": "user-ann", "deadline_ms": 3,
             "executor": "h1", "request_id": "r-1", "progress": {"percent": 50.0, "done_bytes": 1,
-            "total_bytes": 2, "bytes_per_s": 3, "remaining_ms": null}})
+            "total_bytes": 2, "bytes_per_s": 3, "remaining_ms": null}, "notes": ["it will boot"]})
     );
     let event = v1::Event {
         revision: 3,
@@ -521,11 +521,12 @@ fn groups_users_audit_and_plans() {
         has_totp: false,
         selector: "team=a".into(),
         oidc: false,
+        served_volumes: Vec::new(),
     };
     assert_eq!(
         shape(&user),
         json!({"name": "ann", "role": "viewer", "created_ms": 3, "tokens": 1, "certificate_ends_ms": 4,
-            "has_password": true, "has_totp": false, "selector": "team=a", "oidc": false})
+            "has_password": true, "has_totp": false, "selector": "team=a", "oidc": false, "served_volumes": []})
     );
     let found = v1::LostFound { id: 80, host: "h1".into(), state: "kept".into(), ..v1::LostFound::default() };
     assert_eq!(

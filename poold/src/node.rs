@@ -185,11 +185,14 @@ fn cap_vm_memory(vm_memory_bytes: u64, total_bytes: u64) -> u64 {
 }
 
 /// Starts the node. The host must be a member of the pool and consensus must be running. Metrics are served on
-/// `metrics_port`, if given.
+/// `metrics_port`, if given, which may come with the file of a token that scrapers must send.
 ///
 /// # Errors
 /// Fails if a store or directory can't be used.
-pub async fn run(mut context: NodeContext, metrics_port: Option<TcpListener>) -> Result<Node, NodeError> {
+pub async fn run(
+    mut context: NodeContext,
+    metrics_port: Option<(TcpListener, Option<PathBuf>)>,
+) -> Result<Node, NodeError> {
     context.vm_memory_bytes = cap_vm_memory(context.vm_memory_bytes, local_facts().memory_total_bytes);
     let ability = Ability::of_this_host();
     let boot_id = read_boot_id()?;
@@ -269,8 +272,8 @@ pub async fn run(mut context: NodeContext, metrics_port: Option<TcpListener>) ->
         tasks.spawn(images::sync_task(context.clone(), images));
         tasks.spawn(uploads.expire(context.shutdown.clone()));
     }
-    if let Some(listener) = metrics_port {
-        tasks.spawn(metrics::serve(listener, sources, context.shutdown.clone()));
+    if let Some((listener, token_file)) = metrics_port {
+        tasks.spawn(metrics::serve(listener, sources, token_file, context.shutdown.clone()));
     }
     let (failure, failed) = oneshot::channel();
     let watcher = tokio::spawn(watch(tasks, replica, failure, context.shutdown));

@@ -148,6 +148,8 @@ pub enum Feature {
     SafePruning,
     /// A request ID belongs to one user and one content, and a NIC gets the address that a request names.
     BoundRequests,
+    /// Tokens leave shared templates alone, secrets follow their containers, and NBD servers record their users.
+    TeamHandOver,
     /// The pool records the progress of scrubs.
     ScrubCursors,
     /// After a blackout, a VM boots from its flushed writes although the host of a replica stays down.
@@ -227,6 +229,7 @@ impl Feature {
             | Self::CompleteRestores
             | Self::SafePruning
             | Self::BoundRequests
+            | Self::TeamHandOver
             | Self::ScrubCursors
             | Self::FlushedBoots
             | Self::PartialDeliveries => 7,

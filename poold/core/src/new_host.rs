@@ -23,6 +23,7 @@ impl HostConfig {
             timing,
             feature_level_max: None,
             metrics: None,
+            metrics_token_file: None,
             log_format: None,
             log_filter: None,
             prove_memory: None,

@@ -117,6 +117,7 @@ pub async fn run(
     };
     tokio::spawn(warn_if_renamed(context.clone(), config.host_name.clone()));
     let behind = level_too_old(context.clone());
+    let metrics_port = metrics_port.map(|listener| (listener, config.metrics_token_file.clone()));
     let mut node = node::run(context, metrics_port).await.map_err(|error| failed(&error))?;
     let membership = tokio::spawn(MembershipTask::new(consensus.clone()).run(shutdown.clone()));
     let answers = StartServiceServer::new(StartApi::new(starts.clone(), Some(consensus.clone())));

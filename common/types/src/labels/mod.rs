@@ -24,3 +24,6 @@ pub fn is_claim_name(name: &str) -> bool {
     name.strip_prefix("csi-")
         .is_some_and(|id| id.len() == 16 && id.bytes().all(|it| it.is_ascii_alphanumeric()))
 }
+
+/// The label that lets all limited roles use a template, if its value is `true`.
+pub const SHARED_LABEL: &str = "poold/shared";

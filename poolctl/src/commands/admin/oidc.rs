@@ -4,7 +4,8 @@ use crate::{
     client::{call, new_meta},
     failure::Failure,
     input::read_value,
-    output::Object,
+    names::Kind,
+    output::{Object, warning},
     reference,
     session::Session,
 };
@@ -49,6 +50,9 @@ pub struct SetArguments {
     /// Role of a group, such as web=operator:team=web; repeatable, the first match applies; replaces all mappings
     #[arg(long = "map", value_name = "GROUP=ROLE[:SELECTOR]", value_parser = mapping)]
     mappings: Option<Vec<OidcMapping>>,
+    /// Like --map, but keeps the mappings of other groups, which come first
+    #[arg(long, value_name = "GROUP=ROLE[:SELECTOR]", value_parser = mapping, conflicts_with = "mappings")]
+    add_map: Vec<OidcMapping>,
     /// Name on the login button [default: the issuer's host name]
     #[arg(long, value_name = "TEXT")]
     display_name: Option<String>,
@@ -108,6 +112,14 @@ async fn set(given: SetArguments, session: &mut Session) -> Result<(), Failure> 
     let ca = read_value("--ca-file", given.ca_file).await?;
     let present = call!(session.client, OidcServiceClient, show, ShowOidcRequest {}).await?;
     let present = present.spec.unwrap_or_default();
+    let mut mappings = given.mappings.unwrap_or(present.mappings);
+    for added in given.add_map {
+        match mappings.iter_mut().find(|it| it.group == added.group) {
+            Some(same) => *same = added,
+            None => mappings.push(added),
+        }
+    }
+    let before = Kind::User.names(&session.client).await?;
     let spec = proto::v1::OidcSpec {
         issuer: given.issuer.unwrap_or(present.issuer),
         client_id: given.client_id.unwrap_or(present.client_id),
@@ -116,11 +128,17 @@ async fn set(given: SetArguments, session: &mut Session) -> Result<(), Failure> 
         user_claim: given.user_claim.unwrap_or(present.user_claim),
         groups_claim: given.groups_claim.unwrap_or(present.groups_claim),
         scopes: given.scopes.unwrap_or(present.scopes),
-        mappings: given.mappings.unwrap_or(present.mappings),
+        mappings,
         ca_pem: if given.no_ca { String::new() } else { ca.unwrap_or(present.ca_pem) },
     };
     let request = SetOidcRequest { meta: new_meta(), spec: Some(spec) };
     let oidc = call!(session.client, OidcServiceClient, set, request, within SET_LIMIT).await?;
+    let after = Kind::User.names(&session.client).await.unwrap_or_else(|_| before.clone());
+    for user in before.iter().filter(|user| !after.contains(user)) {
+        warning(&format!(
+            "user {user} was deleted with its tokens, since no mapping covers it; --add-map keeps the present mappings"
+        ));
+    }
     let urls = oidc.redirect_urls.join("\n  ");
     let sentence =
         format!("login by OpenID Connect is enabled; the provider must allow these redirect URLs:\n  {urls}");

@@ -209,7 +209,18 @@ impl UserService for UserApi {
             return Ok(Response::new(User { name, ..User::default() }));
         };
         self.context.change(&principal, meta, Command::User(UserCommand::DeleteUser { name })).await?;
-        Ok(Response::new(view(&user)))
+        let served = before.volumes.values().filter(|volume| {
+            let nbd = volume.service.as_ref().and_then(|service| service.nbd.as_ref());
+            nbd.is_some_and(|nbd| {
+                nbd.user == user.name
+                    || nbd.user.is_empty()
+                        && pool_state::scope::covers(&user.scope, before.volume_owner(volume))
+            })
+        });
+        Ok(Response::new(User {
+            served_volumes: served.map(|volume| volume.name.clone()).collect(),
+            ..view(&user)
+        }))
     }
 
     async fn who_am_i(&self, request: Request<WhoAmIRequest>) -> Result<Response<User>, Status> {

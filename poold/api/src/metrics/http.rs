@@ -11,6 +11,7 @@ use hyper_util::rt::TokioIo;
 use poold_core::polling::PollTimer;
 use std::convert::Infallible;
 use std::future::ready;
+use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -34,7 +35,12 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const ACCEPT_RETRY: Duration = Duration::from_millis(100);
 
 /// Serves `/metrics` and `/healthz` until the daemon shuts down.
-pub async fn serve(listener: TcpListener, sources: Sources, shutdown: CancellationToken) {
+pub async fn serve(
+    listener: TcpListener,
+    sources: Sources,
+    token_file: Option<PathBuf>,
+    shutdown: CancellationToken,
+) {
     let places = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     let refusals = Arc::new(Mutex::new(Refusals::default()));
     let mut ticks = PollTimer::every(POLL_INTERVAL);
@@ -55,11 +61,11 @@ pub async fn serve(listener: TcpListener, sources: Sources, shutdown: Cancellati
             },
             () = shutdown.cancelled() => return,
         };
-        let (sources, refusals) = (sources.clone(), refusals.clone());
+        let (sources, refusals, token_file) = (sources.clone(), refusals.clone(), token_file.clone());
         tokio::spawn(async move {
             // Ignore errors and timeouts: a client that disconnects or stays idle is harmless.
             let page = |path: &str| page(path, &sources, &refusals);
-            let _ = tokio::time::timeout(EXCHANGE_TIMEOUT, exchange(stream, page)).await;
+            let _ = tokio::time::timeout(EXCHANGE_TIMEOUT, exchange(stream, token_file, page)).await;
             drop(place);
         });
     }
@@ -85,10 +91,28 @@ fn page(path: &str, sources: &Sources, refusals: &Mutex<Refusals>) -> Option<(St
 /// Serves one HTTP request on `stream`. `page` maps the request's path to the response's status and body.
 async fn exchange(
     stream: impl AsyncRead + AsyncWrite + Unpin,
+    token_file: Option<PathBuf>,
     page: impl Fn(&str) -> Option<(StatusCode, String)>,
 ) -> hyper::Result<()> {
-    let service =
-        service_fn(|request: Request<Incoming>| ready(Ok::<_, Infallible>(answer(&request, &page))));
+    // The file is read for each scrape, so that the token can change. If it is unreadable or empty, nothing matches.
+    let token = match token_file {
+        Some(file) => Some(tokio::fs::read_to_string(&file).await.unwrap_or_else(|error| {
+            tracing::warn!(file = %file.display(), %error, "can't read `metrics_token_file`");
+            String::new()
+        })),
+        None => None,
+    };
+    let service = service_fn(|request: Request<Incoming>| {
+        let is_allowed = token.as_ref().is_none_or(|token| has_token(&request, token.trim()));
+        let guarded = |path: &str| match path {
+            "/metrics" if !is_allowed => Some((
+                StatusCode::UNAUTHORIZED,
+                "send the token in `metrics_token_file` as a bearer token\n".to_owned(),
+            )),
+            _ => page(path),
+        };
+        ready(Ok::<_, Infallible>(answer(&request, guarded)))
+    });
     let mut server = http1::Builder::new();
     // Allow half-close, which some clients do right after sending the request. No header read timeout is needed,
     // because the connection's timeout covers it.
@@ -110,8 +134,21 @@ fn answer<B>(
     *response.status_mut() = status;
     let headers = response.headers_mut();
     headers.insert(CONTENT_TYPE, HeaderValue::from_static("text/plain; version=0.0.4"));
+    if status == StatusCode::UNAUTHORIZED {
+        headers.insert("www-authenticate", HeaderValue::from_static("Bearer"));
+    }
     headers.insert(CONNECTION, HeaderValue::from_static("close"));
     response
+}
+
+/// Compares hashes, which takes constant time.
+fn has_token<B>(request: &Request<B>, token: &str) -> bool {
+    let given = request.headers().get("authorization").and_then(|value| value.to_str().ok()?.split_once(' '));
+    given.is_some_and(|(scheme, given)| {
+        scheme.eq_ignore_ascii_case("bearer")
+            && !token.is_empty()
+            && blake3::hash(given.as_bytes()) == blake3::hash(token.as_bytes())
+    })
 }
 
 #[cfg(test)]
@@ -123,7 +160,7 @@ mod tests {
     async fn asked(request: &str) -> (String, String) {
         let (mut client, server) = tokio::io::duplex(1 << 16);
         let page = |path: &str| (path == "/healthz").then(|| (StatusCode::OK, "ok\n".to_owned()));
-        let served = tokio::spawn(exchange(server, page));
+        let served = tokio::spawn(exchange(server, None, page));
         client.write_all(request.as_bytes()).await.unwrap();
         client.shutdown().await.unwrap();
         let mut answer = String::new();

@@ -54,6 +54,9 @@ pub struct HostConfig {
     /// Listen address for Prometheus metrics; `None` disables the endpoint.
     #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "values::metrics")]
     pub metrics: Option<SocketAddr>,
+    /// File with the bearer token that `/metrics` requires.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub metrics_token_file: Option<PathBuf>,
     /// Format of the daemon's log; text by default.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub log_format: Option<LogFormat>,

@@ -69,6 +69,12 @@ pub const KEYS: &[Key] = &[
         "IP:PORT for Prometheus metrics and /healthz over HTTP; see docs/metrics.md. `--metrics` takes precedence.",
     ),
     key(
+        "metrics_token_file",
+        "\"/etc/poold/metrics.token\"",
+        Some("none"),
+        "File with a bearer token that /metrics then requires.",
+    ),
+    key(
         "log_format",
         "\"json\"",
         Some("\"text\""),

@@ -29,6 +29,7 @@ fn valid() -> HostConfig {
         qemu: Some("/usr/libexec/qemu-kvm".into()),
         swtpm: Some("none".into()),
         qemu_accelerator: Some("tcg".to_owned()),
+        metrics_token_file: Some("/etc/poold/metrics.token".into()),
     }
 }
 

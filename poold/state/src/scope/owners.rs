@@ -4,7 +4,10 @@ use crate::{
     rejection::Rejection,
     state::{BackupRepository, BackupSource, Labelled, Metadata, PoolState, Task, Template, Volume},
 };
-use types::{TokenId, labels::Labels};
+use types::{
+    TokenId,
+    labels::{Labels, SHARED_LABEL},
+};
 
 /// Prefix of the principals that are users, as opposed to hosts.
 pub(crate) const USER_PREFIX: &str = "user-";
@@ -114,9 +117,19 @@ impl PoolState {
         covers(scope, &task.metadata.labels) && vm.is_none_or(|vm| covers(scope, &vm.metadata.labels))
     }
 
-    /// Returns whether a scope may read and instantiate a template. One without access labels is shared by all.
+    /// Returns whether a scope may read and instantiate a template.
     pub(crate) fn may_use_template(&self, scope: &Labels, template: &Template) -> bool {
-        covers(scope, &template.metadata.labels) || self.access_labels(&template.metadata.labels).is_empty()
+        covers(scope, &template.metadata.labels) || self.is_shared(template)
+    }
+
+    /// Returns whether a template is marked as shared, or has no label that names an owner.
+    pub(crate) fn is_shared(&self, template: &Template) -> bool {
+        let (labels, of_tokens) = (&template.metadata.labels, &self.settings.token_labels);
+        labels.get(SHARED_LABEL).is_some_and(|value| value == "true")
+            || self
+                .access_labels(labels)
+                .iter()
+                .all(|(key, value)| of_tokens.get(key).is_some_and(|used| !used.contains(value)))
     }
 
     /// Returns whether a VM or volume that `scope` covered in `before` has left the scope.

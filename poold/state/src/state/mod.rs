@@ -284,6 +284,9 @@ pub struct Settings {
     /// The label keys that any [scope](crate::scope) has used. They stay, so that deleting a user shares no template.
     #[serde(default, skip_serializing_if = "is_default")]
     pub access_keys: BTreeSet<String>,
+    /// The access keys that only tokens have used, with their values. Other values of them leave a template shared.
+    #[serde(default, skip_serializing_if = "crate::form::is_default")]
+    pub token_labels: std::collections::BTreeMap<String, BTreeSet<String>>,
 }
 
 /// A CA that is still trusted but no longer signs.

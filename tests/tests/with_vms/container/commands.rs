@@ -59,7 +59,15 @@ fn flags_and_files_set_and_remove_the_settings_of_containers() -> Result<()> {
     let _turn = in_turn();
     let pool = start()?;
     check_flags(&pool)?;
-    check_apply(&pool)
+    check_apply(&pool)?;
+    check_secret_follows_its_container(&pool)
+}
+
+fn check_secret_follows_its_container(pool: &Pool) -> Result<()> {
+    run(pool, "user create ann --role operator --selector team=a --out DIR/ann.toml")?.ok()?;
+    pool.run("vm label app team=a")?;
+    assert_eq!(pool.items(&["secret", "list"])?[0]["labels"], json!({"team": "a"}));
+    Ok(())
 }
 
 fn check_flags(pool: &Pool) -> Result<()> {
@@ -120,6 +128,8 @@ fn check_apply(pool: &Pool) -> Result<()> {
     refuse(pool, "apply -f DIR/app.yaml", 2, &["/etc/app needs its `content`"])?;
     apply(pool, &printed.replace("mode: 384", "mode: 384\n      content: hunter3"))?;
     assert_eq!(settings(pool, "app")?, now);
+    fs::write(pool.dir().join("app.yaml"), MANIFEST.replace("0600", "400"))?;
+    refuse(pool, "apply --dry-run -f DIR/app.yaml", 0, &["means 0620; write 0400"])?;
     Ok(())
 }
 

@@ -4,3 +4,4 @@ mod apply;
 mod inventory;
 mod prune;
 mod support;
+mod teams;

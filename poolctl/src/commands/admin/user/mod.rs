@@ -138,6 +138,11 @@ pub async fn run(command: UserCommand, session: &mut Session) -> Result<(), Fail
             let delete = async |session: &mut Session, name: String| {
                 let request = DeleteUserRequest { meta: new_meta(), name };
                 let user = call!(session.client, UserServiceClient, delete, request).await?;
+                for volume in &user.served_volumes {
+                    crate::output::warning(&format!(
+                        "volume {volume} is still served over NBD; `poolctl volume nbd {volume} --stop` ends that"
+                    ));
+                }
                 let sentence = format!("user {} deleted; its certificate no longer works", user.name);
                 session.output.changed(&user, &sentence)
             };

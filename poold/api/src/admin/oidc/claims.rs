@@ -1,5 +1,6 @@
 //! Reads a user's name and groups from verified claims.
 
+use super::error::OidcError;
 use pool_state::PoolState;
 use pool_state::state::{OIDC_USER_PREFIX, OidcIdentity, OidcSettings};
 use serde_json::Value;
@@ -27,12 +28,31 @@ impl Claims {
         })
     }
 
-    pub fn identity(&self, settings: &OidcSettings) -> OidcIdentity {
+    /// Returns the email address, if the provider marks it as unverified. Some providers send the flag as text.
+    fn unverified_email(&self) -> Option<&str> {
+        let is_unverified = [&self.id_token, &self.user_info]
+            .iter()
+            .any(|it| it["email_verified"] == false || it["email_verified"] == "false");
+        self.get("email")?.as_str().filter(|_| is_unverified)
+    }
+
+    /// Fails if the claims don't tell the user's groups, which is not the same as having none.
+    pub fn identity(&self, settings: &OidcSettings) -> Result<OidcIdentity, OidcError> {
+        let claim = settings.groups_claim.clone();
         let mut groups: Vec<&str> = match self.get(&settings.groups_claim) {
             Some(Value::Array(groups)) => groups.iter().filter_map(Value::as_str).collect(),
             Some(Value::String(group)) => vec![group],
-            _ => Vec::new(),
+            _ if self.get("_claim_names").or(self.get("hasgroups")).is_some() => {
+                return Err(OidcError::GroupOverage { claim });
+            }
+            _ => return Err(OidcError::NoGroupsClaim { claim }),
         };
+        if self
+            .unverified_email()
+            .is_some_and(|email| groups.iter().any(|group| group.eq_ignore_ascii_case(email)))
+        {
+            return Err(OidcError::UnverifiedEmail);
+        }
         // Mapped groups come first, so that the limit never changes the role.
         let rank = |group: &str| settings.mappings.iter().position(|mapping| mapping.group == group);
         groups.sort_by_cached_key(|group| rank(group).unwrap_or(usize::MAX));
@@ -41,7 +61,7 @@ impl Claims {
             bytes += group.len() + 1;
             bytes <= GROUPS_BYTES_MAX
         });
-        OidcIdentity { subject: self.subject.clone(), groups: kept.map(str::to_owned).collect() }
+        Ok(OidcIdentity { subject: self.subject.clone(), groups: kept.map(str::to_owned).collect() })
     }
 
     /// Returns the user's name in the pool: that of its first login, with a number if another subject has it.

@@ -39,6 +39,12 @@ pub enum OidcError {
     OtherUser,
     #[error("none of your groups has a role in this pool; the claim `{claim}` lists {groups:?}")]
     NoRole { claim: String, groups: Vec<String> },
+    #[error("the provider sent no claim `{claim}`, so your groups are unknown")]
+    NoGroupsClaim { claim: String },
+    #[error("the provider left out the claim `{claim}`, since you are in too many groups (a group overage)")]
+    GroupOverage { claim: String },
+    #[error("your role depends on an email address that the provider has not verified")]
+    UnverifiedEmail,
 }
 
 impl OidcError {
@@ -56,6 +62,9 @@ impl OidcError {
             }
             Self::Invalid { .. } => (Code::InvalidArgument, "OIDC_INVALID", "correct it and try again"),
             Self::TooManyAttempts => denied("TOO_MANY_ATTEMPTS", "wait a minute"),
+            Self::Discovery(cause) if format!("{cause:?}").contains("missing field `keys`") => {
+                provider("select a signing key in the provider's settings")
+            }
             Self::Discovery(_) | Self::Timeout => {
                 provider("check the issuer's exact URL and its CA, and that the hosts can reach it")
             }
@@ -70,7 +79,14 @@ impl OidcError {
                 "make the provider send the claim `auth_time`, and check its clock",
             ),
             Self::OtherUser => denied("OIDC_NOT_CONFIRMED", "confirm as the user of this session"),
-            Self::NoRole { .. } => denied("OIDC_NO_ROLE", "ask an admin to check `poolctl oidc show`"),
+            Self::GroupOverage { .. } => denied(
+                "OIDC_NO_ROLE",
+                "make the provider send only the groups that are assigned to this application",
+            ),
+            Self::UnverifiedEmail => denied("OIDC_NO_ROLE", "verify the address at the provider"),
+            Self::NoRole { .. } | Self::NoGroupsClaim { .. } => {
+                denied("OIDC_NO_ROLE", "ask an admin to check `poolctl oidc show`")
+            }
         }
     }
 }

@@ -82,7 +82,7 @@ impl OidcApi {
         headers: &HeaderMap,
     ) -> Answer<v1::Session> {
         let state = self.context.consensus.local();
-        let (identity, name) = (claims.identity(settings), claims.user_name(&state, settings));
+        let (identity, name) = (claims.identity(settings)?, claims.user_name(&state, settings));
         let principal = Principal::User(name.clone());
         if settings.mapping_of(&identity.groups).is_none() {
             // A user who has lost all groups also loses its other sessions and its tokens.

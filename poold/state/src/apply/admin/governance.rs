@@ -259,7 +259,7 @@ impl Change<'_> {
             }
             .into());
         }
-        self.admit_scope(&user.name, role, &token.scope)?;
+        self.admit_token_scope(&user.name, role, &token.scope)?;
         let role = super::users::limited(role, &token.scope);
         let now_ms = self.time_ms;
         self.forget_access_tokens(|token| token.expires_ms <= now_ms);

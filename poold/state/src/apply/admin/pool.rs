@@ -46,6 +46,7 @@ impl Change<'_> {
             predates_pci: false,
             nbd_policy: NbdPolicy::Any,
             access_keys: Default::default(),
+            token_labels: Default::default(),
         };
         self.event(EventKind::PoolCreated, format!("pool {}", init.name), "the pool was founded".into());
         self.add_host(FIRST_HOST, &init.first_host)?;

@@ -5,12 +5,13 @@ use crate::{
         Applied, Change, check_name,
         metadata::{check_metadata, outside},
     },
+    features::Feature,
     limits::{CONTAINER_SECRETS_BYTES_MAX, SECRETS_BYTES_MAX, SECRETS_MAX, SEED_TEXT_BYTES_MAX},
     outcome::Outcome,
     rejection::{ContainerRejection, ObjectKind, Rejection, require_setting},
     scope::covers,
     spec::{ContainerSpec, SeedText},
-    state::{ContainerSecret, PoolState},
+    state::{ContainerSecret, EventKind, PoolState, Vm},
 };
 use types::{ByteCount, VmId, labels::Labels};
 
@@ -60,6 +61,34 @@ impl Change<'_> {
             self.own_secret(name)?;
         }
         self.state.check_size_of_secrets(container)
+    }
+
+    /// Gives a container's new owners the secrets that only it uses, and names the others in an event.
+    pub(crate) fn hand_over_secrets(&mut self, id: VmId, old: &Labels) -> Result<(), Rejection> {
+        let state = self.state.clone();
+        let vm = state.vm(id)?;
+        let (from, to) = (state.access_labels(old), state.access_labels(&vm.metadata.labels));
+        if from == to || !state.has_feature(Feature::TeamHandOver) {
+            return Ok(());
+        }
+        for name in vm.spec.container.iter().flat_map(|it| &it.secrets) {
+            let uses = |vm: &&Vm| vm.spec.container.as_ref().is_some_and(|it| it.secrets.contains(name));
+            let is_needed =
+                state.vms.values().filter(uses).any(|vm| state.access_labels(&vm.metadata.labels) != to);
+            let Some(secret) = self.state.secrets.get_mut(name).filter(|it| !covers(&to, &it.labels)) else {
+                continue;
+            };
+            if is_needed || state.access_labels(&secret.labels) != from {
+                let message = format!(
+                    "secret {name} stays with its owners, so the new owners can't restore or clone the container"
+                );
+                self.vm_event(EventKind::VmChanged, id, message);
+            } else {
+                secret.labels.retain(|key, _| !from.contains_key(key));
+                secret.labels.extend(to.clone());
+            }
+        }
+        Ok(())
     }
 
     pub(super) fn check_secret_is_new(&self, name: &str) -> Result<(), Rejection> {

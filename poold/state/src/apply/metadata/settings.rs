@@ -3,14 +3,15 @@
 use crate::{
     apply::{Applied, Change, find_mut, truncate_text},
     command::MetadataChange,
+    features::Feature,
     outcome::Outcome,
     rejection::{MetadataRejection, ObjectKind, Rejection},
-    state::{EventKind, Labelled, Metadata, Role},
+    state::{EventKind, Labelled, Metadata, PoolState, Role},
 };
 use std::collections::BTreeSet;
 use types::{
     VmId,
-    labels::{Labels, check_description, check_labels},
+    labels::{Labels, SHARED_LABEL, check_description, check_labels},
 };
 
 pub(crate) fn check_metadata(metadata: &Metadata, object: impl FnOnce() -> String) -> Result<(), Rejection> {
@@ -72,6 +73,7 @@ impl Change<'_> {
             }
             Labelled::Vm(id) => {
                 self.relabel_volumes_of(id, &old.labels, change)?;
+                self.hand_over_secrets(id, &old.labels)?;
                 EventKind::VmChanged
             }
         };
@@ -108,11 +110,47 @@ impl Change<'_> {
 
     /// Checks that a role of `user` can be limited to `scope`, and records the scope's keys as those of access labels.
     pub(crate) fn admit_scope(&mut self, user: &str, role: Role, scope: &Labels) -> Result<(), Rejection> {
+        let before = self.state.clone();
+        self.state.settings.token_labels.retain(|key, _| !scope.contains_key(key));
+        self.add_access_keys(&before, user, role, scope)
+    }
+
+    /// Like `admit_scope`, for a token.
+    pub(crate) fn admit_token_scope(
+        &mut self,
+        user: &str,
+        role: Role,
+        scope: &Labels,
+    ) -> Result<(), Rejection> {
+        let (before, settings) = (self.state.clone(), &mut self.state.settings);
+        for (key, value) in scope.iter().filter(|_| before.has_feature(Feature::TeamHandOver)) {
+            if !settings.access_keys.contains(key) || settings.token_labels.contains_key(key) {
+                settings.token_labels.entry(key.clone()).or_default().insert(value.clone());
+            }
+        }
+        self.add_access_keys(&before, user, role, scope)
+    }
+
+    fn add_access_keys(
+        &mut self,
+        before: &PoolState,
+        user: &str,
+        role: Role,
+        scope: &Labels,
+    ) -> Result<(), Rejection> {
         if role == Role::Admin && !scope.is_empty() {
             return Err(MetadataRejection::ScopedAdmin { user: user.to_owned() }.into());
         }
         check_metadata(&scope.clone().into(), || format!("user {user}"))?;
         self.state.settings.access_keys.extend(scope.keys().cloned());
+        for template in before.templates.values().filter(|_| before.has_feature(Feature::TeamHandOver)) {
+            if before.is_shared(template) && !self.state.is_shared(template) {
+                let message = format!(
+                    "no longer shared, since a selector now uses one of its labels; the label {SHARED_LABEL}=true shares it"
+                );
+                self.event(EventKind::Template, format!("template {}", template.name), message);
+            }
+        }
         Ok(())
     }
 }

@@ -46,7 +46,14 @@ impl Change<'_> {
         self.drop_service(id)?;
         let start_ms = self.state.settings.timing.vm_start_ms;
         let task = self.create_volume_task(TaskKind::VolumeServe { volume: id }, id, host, start_ms);
-        let service = VolumeService { task: Some(task), ..VolumeService::new(host, Some(listen.clone())) };
+        let mut service =
+            VolumeService { task: Some(task), ..VolumeService::new(host, Some(listen.clone())) };
+        if let Some(nbd) = &mut service.nbd
+            && let Some((user, _)) = crate::scope::parse_principal(self.principal)
+            && self.state.has_feature(types::Feature::TeamHandOver)
+        {
+            user.clone_into(&mut nbd.user);
+        }
         self.own_by_service(id, service)?;
         self.service_event(id, format!("{message}, by {}", self.principal));
         Ok(Outcome::Task(task))

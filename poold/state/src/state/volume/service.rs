@@ -79,6 +79,9 @@ pub struct NbdExport {
     pub listen: ListenAddress,
     /// The URI of the NBD export; `None` until the volume's process has reported it.
     pub uri: Option<String>,
+    /// The user who started the server; empty if that was before feature level 7.
+    #[serde(default, skip_serializing_if = "crate::form::is_default")]
+    pub user: String,
 }
 
 /// The desired state of a volume's dedicated process, which serves it without a VM.
@@ -107,7 +110,7 @@ impl VolumeService {
     pub fn new(host: HostId, listen: Option<ListenAddress>) -> Self {
         Self {
             host,
-            nbd: listen.map(|listen| NbdExport { listen, uri: None }),
+            nbd: listen.map(|listen| NbdExport { listen, uri: None, user: String::new() }),
             transfer_session: None,
             wanted: ServiceWanted::Open,
             serving_epoch: None,

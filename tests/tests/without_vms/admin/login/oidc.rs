@@ -85,6 +85,9 @@ fn users_of_a_real_provider_get_the_rights_of_their_groups() -> Result<()> {
     let renamed = browser.visit(provider, login(), &account("1", "ann.b", "it"))?;
     ensure!([renamed.user, renamed.role] == ["oidc:ann@example.com", "admin"]);
     fails(browser.visit(provider, login(), &json!({ "sub": "1" })), "OIDC_NO_ROLE")?;
+    poolctl(&pool, "oidc set --add-map ops=operator")?;
+    ensure!(browser.who()?.role == "admin" && by_token().is_ok());
+    fails(browser.visit(provider, login(), &json!({ "sub": "1", "groups": [] })), "OIDC_NO_ROLE")?;
     fails(browser.who(), "SESSION_ENDED")?;
     fails(by_token(), "not valid")?;
 
@@ -160,6 +163,11 @@ fn bad_settings_and_bad_tokens_are_refused() -> Result<()> {
         (json!({ "exp": 1 }), "Expired"),
         (json!({ "sub": "" }), "subject is empty"),
         (json!({ "realm": { "roles": "it,web" } }), "OIDC_NO_ROLE"),
+        (
+            json!({ "realm": null, "_claim_names": { "groups": "src1" }, "userinfo": { "sub": "1" } }),
+            "overage",
+        ),
+        (json!({ "email": "it", "email_verified": false }), "has not verified"),
         (json!({ "realm": null, "userinfo": { "sub": "2", "realm.roles": "it" } }), "Invalid subject"),
     ] {
         fails(visit(login(), changes), cause)?;
