@@ -49,7 +49,7 @@ impl<'a> Agent<'a> {
             machine,
             port: Port::new(port),
             supervisor,
-            calls: Calls::new(&settings.process, log),
+            calls: Calls::new(settings, log),
             qemu_agent: QemuAgent::default(),
             child_signals: SignalFd::with_flags(&signals, SfdFlags::SFD_NONBLOCK | SfdFlags::SFD_CLOEXEC)?,
             last_request: Instant::now(),

@@ -1,14 +1,16 @@
 //! Answers the host's requests. Since all are idempotent, a long poll is simply evaluated again in each turn of the loop.
 
+use crate::standby::Standby;
 use crate::streams::log::Log;
 use crate::streams::port::Port;
 use crate::streams::session::Session;
 use crate::wait::Wait;
-use guest_protocol::{Exec, Frame, Output, ProcessState, Refusal, Request, Response, Status, WAIT_MS_MAX};
+use guest_protocol::{
+    Exec, Frame, Output, ProcessState, Refusal, Request, Response, Settings, Status, WAIT_MS_MAX,
+};
 use nix::unistd::Pid;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
-use types::container::Process;
 
 /// Bounds the memory of the sessions' windows to 64 MiB.
 const SESSIONS_MAX: usize = 64;
@@ -20,7 +22,8 @@ const WAITING_BYTES_MAX: usize = 4 << 20;
 type Answer = (Response, Vec<u8>);
 
 pub struct Calls<'a> {
-    process: &'a Process,
+    settings: &'a Settings,
+    standby: Option<Standby>,
     pub log: Log,
     sessions: BTreeMap<String, Session>,
     waiting: Vec<Call>,
@@ -38,13 +41,31 @@ struct Call {
 }
 
 impl<'a> Calls<'a> {
-    pub fn new(process: &'a Process, log: Log) -> Self {
+    pub fn new(settings: &'a Settings, log: Log) -> Self {
         let (sessions, waiting, status) = Default::default();
-        Self { process, log, sessions, waiting, init: None, status, is_status_delivered: false }
+        Self {
+            settings,
+            standby: None,
+            log,
+            sessions,
+            waiting,
+            init: None,
+            status,
+            is_status_delivered: false,
+        }
     }
 
     pub fn publish(&mut self, status: Status, init: Option<Pid>) {
         self.init = init;
+        let is_needed = match status.process {
+            ProcessState::Running => !self.sessions.is_empty(),
+            other => other == ProcessState::Restarting,
+        };
+        if let Some(mut standby) = self.standby.take_if(|_| !is_needed)
+            && standby.init().is_ok()
+        {
+            crate::child::signal(standby.pid, libc::SIGKILL);
+        }
         let status = Status { revision: self.status.revision, ..status };
         if status != self.status {
             self.status = Status { revision: status.revision + 1, ..status };
@@ -58,6 +79,7 @@ impl<'a> Calls<'a> {
     }
 
     pub fn reaped(&mut self, now: Instant, pid: Pid, code: u32) {
+        self.standby.take_if(|standby| standby.pid == pid && standby.init().is_ok());
         self.sessions.values_mut().for_each(|session| session.reaped(now, pid, code));
     }
 
@@ -160,8 +182,23 @@ impl<'a> Calls<'a> {
         Some((Response::Output(output), data))
     }
 
+    /// Returns the process whose namespaces a new session enters.
+    fn entrance(&mut self) -> anyhow::Result<Option<Pid>> {
+        if self.status.process != ProcessState::Restarting {
+            return Ok(self.init);
+        }
+        match &mut self.standby {
+            Some(standby) => standby.init(),
+            none => none.insert(Standby::start(self.settings)?).init(),
+        }
+    }
+
     fn start(&mut self, now: Instant, name: &str, exec: &Exec) -> Answer {
-        match (self.init, self.status.process) {
+        let init = match self.entrance() {
+            Ok(init) => init,
+            Err(error) => return refuse(Refusal::Failed, &format!("{error:#}")),
+        };
+        match (init, self.status.process) {
             _ if self.sessions.contains_key(name) => {}
             _ if self.sessions.len() >= SESSIONS_MAX => {
                 return refuse(
@@ -169,13 +206,13 @@ impl<'a> Calls<'a> {
                     &format!("the container has {SESSIONS_MAX} open sessions: end one"),
                 );
             }
-            (None, ProcessState::Starting) => {
+            (None, ProcessState::Starting | ProcessState::Restarting) => {
                 return refuse(Refusal::Starting, "the container is still starting");
             }
             (None, _) => {
                 return refuse(Refusal::NotRunning, "the container's process is not running: see its logs");
             }
-            (Some(init), _) => match Session::start(now, init, self.process, exec) {
+            (Some(init), _) => match Session::start(now, init, &self.settings.process, exec) {
                 Ok(session) => drop(self.sessions.insert(name.to_owned(), session)),
                 Err(error) => return refuse(Refusal::Failed, &format!("{error:#}")),
             },

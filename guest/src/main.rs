@@ -16,6 +16,7 @@ mod health;
 mod inside;
 mod machine;
 mod qemu_agent;
+mod standby;
 mod streams;
 mod supervisor;
 mod sys;

@@ -14,7 +14,7 @@ use std::fs::{self, File, Permissions};
 use std::io::Write as _;
 use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _, chown};
 use std::path::Path;
-use types::container::ContainerKind;
+use types::container::{ContainerKind, Process};
 
 /// Precedes a problem in the report that does not prevent the start.
 pub const WARNING: &str = "warning: ";
@@ -44,13 +44,16 @@ pub fn runs_systemd(settings: &Settings) -> bool {
 
 /// Becomes the container's first process. Returns only on failure.
 pub fn run(settings: &Settings, leases: &[Lease], report: &File) -> Result<()> {
-    start(settings, leases, report).map_err(|error| {
-        let code = error.downcast_ref::<Failure>().map_or(SETUP_FAILED, |failure| failure.code);
-        Failure { code, message: format!("{error:#}") }.into()
-    })
+    set_up(settings, Some(leases), report)
+        .and_then(|process| command::run(&process, &arguments(settings)))
+        .map_err(|error| {
+            let code = error.downcast_ref::<Failure>().map_or(SETUP_FAILED, |failure| failure.code);
+            Failure { code, message: format!("{error:#}") }.into()
+        })
 }
 
-fn start(settings: &Settings, leases: &[Lease], mut report: &File) -> Result<()> {
+/// Builds the namespace, and returns the settings of its first process. Without `leases`, the name files stay as they are.
+pub fn set_up(settings: &Settings, leases: Option<&[Lease]>, mut report: &File) -> Result<Process> {
     let (is_systemd, is_system) = (runs_systemd(settings), settings.kind == ContainerKind::System);
     if is_systemd {
         delegate_control_group().context("can't create the control group")?;
@@ -80,7 +83,7 @@ fn start(settings: &Settings, leases: &[Lease], mut report: &File) -> Result<()>
     }
     // A container with a full disk must start, so that its user can delete files.
     let identified = if is_system { identity::apply(settings) } else { Ok(()) };
-    if let Err(error) = identified.and(names::write(settings, leases)) {
+    if let Err(error) = identified.and(leases.map_or(Ok(()), |leases| names::write(settings, leases))) {
         writeln!(report, "{WARNING}{error:#}")?;
     }
     attach_files(settings, files)?;
@@ -94,7 +97,7 @@ fn start(settings: &Settings, leases: &[Lease], mut report: &File) -> Result<()>
             File::options().read(true).write(true).custom_flags(libc::O_NOCTTY).open("/dev/console")?;
         dup2_stdin(&console).and(dup2_stdout(&console)).and(dup2_stderr(&console))?;
     }
-    command::run(&process, &arguments(settings))
+    Ok(process)
 }
 
 /// Gives systemd a subtree with all controllers and without the agent's processes.

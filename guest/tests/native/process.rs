@@ -1,7 +1,7 @@
 //! The environment and the lifecycle of an application.
 
-use crate::harness::{Disks, IDLE, script};
-use guest_protocol::{Content, File, Health, Settings};
+use crate::harness::{Disks, IDLE, script, shell};
+use guest_protocol::{Content, File, Health, ProcessState, Request, Response, Settings};
 use serde_json::json;
 use types::container::{HealthCheck, RestartPolicy};
 
@@ -103,4 +103,20 @@ fn a_container_with_a_full_root_disk_starts() {
     let mut guest = disks.boot(&Settings { host_name: "renamed".into(), ..script(IDLE) });
     guest.sh("rm /big1");
     assert!(guest.until(|_| true).problem.contains("No space left"));
+}
+
+#[test]
+fn exec_repairs_a_container_that_waits_for_its_restart() {
+    let (disks, settings) = (Disks::new(""), script("cat /data/repaired"));
+    let mut guest = disks.boot(&Settings { restart: RestartPolicy::OnFailure, ..settings });
+    let start = || Request::Start { session: "repair".into(), exec: shell("echo fine >/data/repaired") };
+    let mut response = Response::Done;
+    let has_started = (0..100_000).any(|_| {
+        guest.until(|status| status.process == ProcessState::Restarting && status.restarts >= 4);
+        response = guest.call(start(), &[]).0;
+        response == Response::Done
+    });
+    assert!(has_started, "{response:?}");
+    let (status, log) = guest.finish();
+    assert!(status.exit_code == Some(0) && log.ends_with("fine\n"), "{log}");
 }
