@@ -125,16 +125,24 @@ pub fn run(config: &Config) -> Result<Report> {
 /// # Errors
 /// Fails if the pool can't be set up or `drive` fails; the run then proves nothing.
 pub fn run_watched(config: &Config, drive: impl FnOnce(&Pool, &Recorder) -> Result<()>) -> Result<Report> {
+    let builder = if config.q35_vms > 0 { Pool::builder().qemu(Accelerator::Tcg) } else { Pool::builder() };
+    run_watched_on(builder.network(Network::Namespaces), config, drive)
+}
+
+pub(crate) fn run_watched_on(
+    builder: tests::pool::PoolBuilder,
+    config: &Config,
+    drive: impl FnOnce(&Pool, &Recorder) -> Result<()>,
+) -> Result<Report> {
     let logs = prepare_folder(&config.dir)?;
     let recorder = Recorder::new(&config.dir)?;
     let lost_ms = u64::try_from(config.lost().as_millis()).unwrap_or(u64::MAX);
     recorder.add(Seen::Started { seed: config.seed, hosts: config.hosts, lost_ms });
-    let builder = if config.q35_vms > 0 { Pool::builder().qemu(Accelerator::Tcg) } else { Pool::builder() };
+
     let pool = builder
         .name("chaos")
         .hosts(config.hosts)
         .spares(config.spares)
-        .network(Network::Namespaces)
         .timing(config.timing)
         .vm_memory_bytes(1 << 30)
         .disk(disk_kind(), HOST_DISK_BYTES)

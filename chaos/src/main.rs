@@ -92,6 +92,9 @@ enum Command {
     },
     /// Runs only the model-checked workload, which predicts every byte, with drains and killed hosts
     Model {
+        /// Run backups, restores and `apply` instead of the operations on volumes
+        #[arg(long)]
+        backups: bool,
         /// Seed for operations and faults; random by default
         #[arg(long)]
         seed: Option<u64>,
@@ -191,7 +194,8 @@ fn main() -> Result<ExitCode> {
         Some(Command::People { mistakes, times, seed, dir }) => {
             return make_mistakes(&mistakes, times, seed.unwrap_or_else(rand::random), dir);
         }
-        Some(Command::Model { seed, minutes, dir }) => {
+        Some(Command::Model { backups, seed, minutes, dir }) => {
+            let run = if backups { chaos::model_campaign::run_backups } else { chaos::model_campaign::run };
             let seed = seed.unwrap_or_else(rand::random);
             let config = config_of(
                 seed,
@@ -201,10 +205,7 @@ fn main() -> Result<ExitCode> {
             );
             let _turn = tests::alone();
             // Use four hosts, so that a spare one can take over the replicas of a failed host or a drained disk.
-            return print_report(
-                &chaos::model_campaign::run(&Config { hosts: 4, vms: 0, ..config.clone() })?,
-                &config.dir,
-            );
+            return print_report(&run(&Config { hosts: 4, vms: 0, ..config.clone() })?, &config.dir);
         }
         Some(Command::Run { file, dir }) => {
             let name = file.file_stem().and_then(|name| name.to_str()).unwrap_or("scenario");

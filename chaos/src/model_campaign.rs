@@ -8,10 +8,10 @@ use std::time::{Duration, Instant};
 use tests::Pool;
 use tests::wait::wait_for;
 
-use crate::campaign::{Config, run_watched};
+use crate::campaign::{Config, run_watched, run_watched_on};
 use crate::fault::{Fault, Victim};
-use crate::model::{HEALED_DEADLINE, Model, OtherLoad};
-use crate::observation::{Part, Recorder, Seen};
+use crate::model::{Estate, HEALED_DEADLINE, Model, OtherLoad};
+use crate::observation::{ModelEvent, Part, Recorder, Seen};
 use crate::report::Report;
 use crate::{finale, nemesis, pace};
 
@@ -31,6 +31,30 @@ pub fn run(config: &Config) -> Result<Report> {
         });
         end_maintenance(pool)?;
         finale::run_beside(pool, recorder, &[], || model.finish())
+    })
+}
+
+/// Runs the workload on backups, in whole rounds, and checks the result.
+///
+/// # Errors
+/// Fails if the pool or its target can't be set up, or the pool is unreachable at the end.
+pub fn run_backups(config: &Config) -> Result<Report> {
+    let server = tests::s3::S3Server::garage();
+    run_watched_on(Pool::builder().containers(), config, |pool, recorder| {
+        let mut model = Estate::new(pool, recorder, server.add_to(pool)?, config.seed)?;
+        recorder.add(Seen::Part { part: Part::Faults });
+        let result = std::thread::scope(|scope| {
+            let faults = scope.spawn(|| kill_hosts(config, pool, recorder));
+            while !faults.is_finished() {
+                model.round()?;
+            }
+            model.finish()
+        });
+        if let Err(error) = result {
+            recorder.add(Seen::Model { event: ModelEvent::Unreachable { text: format!("{error:#}") } });
+            return Ok(());
+        }
+        finale::run_beside(pool, recorder, &[], || {})
     })
 }
 

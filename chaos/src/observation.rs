@@ -164,6 +164,10 @@ pub enum ModelEvent {
     Replicas { volume: String, requested: Option<u64>, wanted: u64, in_sync: u64 },
     /// A pool task is still running. `obstacle` describes what blocks it, and is empty if the task reports no obstacle.
     Running { task: String, progress: String, obstacle: String },
+    /// Data that nobody has deleted can't be reached under its name.
+    Unreachable { text: String },
+    /// A volume has the expected data under its name.
+    Reached { volume: String },
 }
 
 /// The operation that a chaos client requested on a pool object.

@@ -7,7 +7,7 @@ use std::fmt::Write;
 use crate::checkers::i6_bounded_recovery::{outages, recovery_times};
 use crate::checkers::i10_availability::{Effect, effects};
 use crate::checkers::{Violation, check_all};
-use crate::observation::{Observation, Seen};
+use crate::observation::{ModelEvent, Observation, Seen};
 
 /// Upper bounds of the buckets of the recovery-time histogram, in milliseconds; the last bucket is unbounded.
 const CLASSES_MS: [u64; 8] = [500, 1000, 2000, 4000, 8000, 16_000, 20_000, 40_000];
@@ -125,7 +125,9 @@ impl Report {
                 }
                 Seen::Call { .. } => report.calls += 1,
                 Seen::Block { .. } => report.block_calls += 1,
-                Seen::Model { event: crate::observation::ModelEvent::Read { .. } } => report.model_reads += 1,
+                Seen::Model { event: ModelEvent::Read { .. } | ModelEvent::Reached { .. } } => {
+                    report.model_reads += 1
+                }
                 _ => {}
             }
         }

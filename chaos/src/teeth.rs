@@ -48,7 +48,10 @@ fn aimed_at(sabotage: Sabotage) -> Option<&'static str> {
         | Sabotage::DivergentTailKept
         | Sabotage::LeaseIgnored
         | Sabotage::DirtyBitsLost
-        | Sabotage::AcknowledgedEarly => None,
+        | Sabotage::AcknowledgedEarly
+        | Sabotage::IdentityLost
+        | Sabotage::UnknownIsAbsent
+        | Sabotage::ClaimsPruned => None,
     }
 }
 
@@ -98,6 +101,12 @@ pub fn try_out(sabotage: Sabotage, bounds: Bounds, dir: &Path) -> Result<Detecti
                 format!("scenario `{scenario}`")
             }
             None => {
+                if matches!(
+                    sabotage,
+                    Sabotage::IdentityLost | Sabotage::UnknownIsAbsent | Sabotage::ClaimsPruned
+                ) {
+                    campaign.args(["model", "--backups"]);
+                }
                 campaign.arg("--seed").arg(seed.to_string()).arg("--minutes").arg(bounds.minutes.to_string());
                 format!("campaign {}", number + 1)
             }

@@ -14,4 +14,5 @@ mod messages;
 
 pub use manifest::*;
 pub use messages::*;
+pub use types::Sabotage;
 pub use types::backup::{BackupContent, BackupId, Location, S3Credentials, SecretText};

@@ -139,7 +139,8 @@ impl Repository {
 
     /// A disk that has been disconnected fails every read, so other files must remain readable.
     fn is_fault_of_file(&self, error: &io::Error) -> bool {
-        error.kind() == InvalidData && self.target.check_readable().is_ok()
+        (error.kind() == InvalidData || backup_protocol::Sabotage::UnknownIsAbsent.is_on())
+            && self.target.check_readable().is_ok()
     }
 
     /// Returns whether a small file exists, without relying on a listing.

@@ -64,7 +64,8 @@ impl Model {
                     format!("{volume} wants {wanted} replicas and has {in_sync} in sync; requested: {requested:?}")
                 });
             }
-            ModelEvent::Running { .. } => {}
+            ModelEvent::Unreachable { text } => return Some(text.clone()),
+            ModelEvent::Running { .. } | ModelEvent::Reached { .. } => {}
         }
         None
     }

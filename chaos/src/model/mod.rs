@@ -11,7 +11,10 @@
 //! violations while faults are active, but at the end every volume and snapshot must be readable.
 
 mod content;
+mod estate;
 mod steps;
+
+pub(crate) use estate::Estate;
 
 use anyhow::{Context as _, Result, ensure};
 use rand::SeedableRng;

@@ -25,11 +25,17 @@ pub enum Sabotage {
     DirtyBitsLost,
     /// A volume's owner acknowledges a write as soon as one in-sync replica has it, instead of waiting for all of them.
     AcknowledgedEarly,
+    /// Restored volumes get new names.
+    IdentityLost,
+    /// A throttled read counts as damage, and an unreadable backup as missing.
+    UnknownIsAbsent,
+    /// `apply` detaches and prunes the volumes of Kubernetes claims.
+    ClaimsPruned,
 }
 
 impl Sabotage {
     /// All kinds of sabotage.
-    pub const ALL: [Self; 8] = [
+    pub const ALL: [Self; 11] = [
         Self::PromiseNotSynced,
         Self::EpochUnchecked,
         Self::ResumeBeforeCommit,
@@ -38,6 +44,9 @@ impl Sabotage {
         Self::LeaseIgnored,
         Self::DirtyBitsLost,
         Self::AcknowledgedEarly,
+        Self::IdentityLost,
+        Self::UnknownIsAbsent,
+        Self::ClaimsPruned,
     ];
 
     /// Returns the name by which the environment variable selects this injected bug.
@@ -52,6 +61,9 @@ impl Sabotage {
             Self::LeaseIgnored => "lease-ignored",
             Self::DirtyBitsLost => "dirty-bits-lost",
             Self::AcknowledgedEarly => "acknowledged-early",
+            Self::IdentityLost => "identity-lost",
+            Self::UnknownIsAbsent => "unknown-is-absent",
+            Self::ClaimsPruned => "claims-pruned",
         }
     }
 

@@ -221,6 +221,12 @@ static STEPS: &[Step] = &[
     Step::new("long-chaos", "faults and operator mistakes mixed", || chaos(&["--people", "--minutes", "10"]))
         .needs(PROGRAMS)
         .long(),
+    Step::new("long-chaos-backups", "backups, restores and apply on a target that throttles", || {
+        chaos(&["model", "--backups", "--minutes", "10"])
+    })
+    .tools(&[Q35])
+    .needs(PROGRAMS)
+    .long(),
     Step::new("long-chaos-gray", "a campaign of gray faults with default timing", || {
         chaos(&["--gray", "--vms", "3", "--minutes", "10"])
     })

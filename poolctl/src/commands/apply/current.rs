@@ -187,6 +187,7 @@ impl Current {
     /// Returns whether Kubernetes attaches and deletes a volume, or has deleted it.
     pub fn is_claim(&self, volume: &str) -> bool {
         self.volumes.get(volume).map_or_else(|| is_claim_name(volume), |it| is_claim(volume, &it.labels))
+            && !proto::Sabotage::ClaimsPruned.is_on()
     }
 
     /// Returns whether the pool is known to lack an object.

@@ -68,7 +68,7 @@ pub(super) fn plan(
 ) -> Result<(RestoreOptions, Vec<String>), Status> {
     let (disk, name) = (single_disk(manifest, request)?, &request.name);
     let content = manifest.description.content;
-    let gives_way = |source| request.replace || (request.replace_lost && state.is_lost(source));
+    let gives_way = |source| request.replace || (request.replace_lost && state.has_no_data(source));
     let vm = state
         .resolve_vm(name)
         .ok()
@@ -88,7 +88,9 @@ pub(super) fn plan(
         replace_volume: volume.map(|it| it.id).filter(|id| gives_way(BackupSource::Volume(*id))),
         networks: request.networks.clone().into_iter().collect(),
         replicas: (request.replicas > 0).then_some(request.replicas),
-        is_original: is_original && state.has_feature(Feature::CompleteRestores),
+        is_original: is_original
+            && state.has_feature(Feature::CompleteRestores)
+            && !proto::Sabotage::IdentityLost.is_on(),
         discard_lost: request.replace_lost,
         skip_damaged: request.skip_damaged,
     };

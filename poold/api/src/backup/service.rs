@@ -157,6 +157,9 @@ impl BackupApi {
         let listing = self.0.list(&repository.key).await?;
         let mut ids = lookup::expected(&self.0.context.consensus.local(), &repository);
         ids.retain(|id| listing.backups.iter().all(|it| it.id != *id) && !listing.unreadable.contains(id));
+        if which == "missing" && proto::Sabotage::UnknownIsAbsent.is_on() {
+            return Ok((repository.key, BackupWork::Delete { backups: listing.unreadable }));
+        }
         if which == "missing" {
             let can_forget = self.0.context.consensus.local().has_feature(Feature::CompleteRestores);
             return Ok((
