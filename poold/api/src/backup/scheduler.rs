@@ -41,8 +41,10 @@ pub async fn run(context: NodeContext) {
             ticks += 1;
             if ticks * OBJECTS_PER_TICK >= state.backup_repositories.len() + state.snapshots.len() {
                 commands.extend(state.backup_upkeep(now_ms).into_iter().map(Command::from));
-                // A snapshot that a clone or revert is using is deleted later.
-                let is_possible = |command: &Command| state.rehearse(command.clone(), now_ms).is_ok();
+                // A snapshot that a clone, revert or export is using is deleted later.
+                let is_possible = |command: &Command| {
+                    !state.interrupts_export(command) && state.rehearse(command.clone(), now_ms).is_ok()
+                };
                 commands.extend(
                     expired_snapshots(&state).into_iter().filter(is_possible).take(PLAN_COMMANDS_MAX),
                 );

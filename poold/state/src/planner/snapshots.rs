@@ -16,6 +16,12 @@ impl Draft {
         self.drop_automatic_volume_snapshots();
     }
 
+    fn expire_snapshot(&mut self, deletion: Command) {
+        if !self.state.interrupts_export(&deletion) {
+            self.propose(deletion);
+        }
+    }
+
     fn drop_automatic_vm_snapshots(&mut self) {
         let is_automatic = |snapshot: &&VmSnapshot| snapshot.delete_ms != 0;
         let automatic = || self.state.vm_snapshots.values().filter(is_automatic);
@@ -28,7 +34,7 @@ impl Draft {
             let gives_way = newest.get(&snapshot.vm) != Some(&id)
                 && snapshot.disks.iter().any(|disk| self.nears_snapshot_limit(disk.volume));
             if gives_way || snapshot.delete_ms <= self.now_ms {
-                self.propose(Command::Vm(VmCommand::DeleteVmSnapshot { snapshot: id }));
+                self.expire_snapshot(VmCommand::DeleteVmSnapshot { snapshot: id }.into());
             }
         }
     }
@@ -39,7 +45,7 @@ impl Draft {
             let Some(snapshot) = self.state.snapshots.get(&id) else { continue };
             let is_due = end_ms <= self.now_ms || self.nears_snapshot_limit(snapshot.volume);
             if is_due && snapshot.taken_at().is_some() {
-                self.propose(Command::Volume(VolumeCommand::DeleteSnapshot { snapshot: id }));
+                self.expire_snapshot(VolumeCommand::DeleteSnapshot { snapshot: id }.into());
             }
         }
     }

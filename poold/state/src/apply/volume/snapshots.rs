@@ -6,6 +6,7 @@
 
 use crate::{
     apply::{Applied, Change, check_name, check_object_limit, truncate_text},
+    command::{Command, VmCommand, VolumeCommand},
     features::Feature,
     limits::{SNAPSHOTS_MAX, VOLUME_DEPTH_MAX, VOLUMES_MAX},
     outcome::Outcome,
@@ -43,6 +44,23 @@ impl PoolState {
                 }
         };
         self.volumes.values().find(needs)
+    }
+
+    /// Returns whether a command deletes a snapshot of a volume that a task is exporting. An expiry waits for that task.
+    #[must_use]
+    pub fn interrupts_export(&self, command: &Command) -> bool {
+        let is_exported = |id: SnapshotId| {
+            let service =
+                self.snapshots.get(&id).and_then(|it| self.volumes.get(&it.volume)?.service.as_ref());
+            service.and_then(|it| it.transfer_session).is_some_and(|it| it.purpose == TransferPurpose::Export)
+        };
+        match command {
+            Command::Volume(VolumeCommand::DeleteSnapshot { snapshot }) => is_exported(*snapshot),
+            Command::Vm(VmCommand::DeleteVmSnapshot { snapshot }) => {
+                self.vm_snapshots.get(snapshot).is_some_and(|it| it.parts().any(is_exported))
+            }
+            _ => false,
+        }
     }
 
     /// Returns the rejection for using a snapshot that is still being taken or is being deleted.

@@ -169,3 +169,24 @@ fn a_clone_at_any_depth_takes_as_many_snapshots_as_other_volumes() {
         assert_eq!(pool.reject(Command::Volume(of_copy)), "VOLUME_REWRITING", "only until it is made");
     }
 }
+
+#[test]
+fn expired_snapshot_stays_while_a_task_exports_its_volume() {
+    let mut pool = Pool::new(3);
+    let (volume, host) = (pool.volume("data"), pool.hosts()[0]);
+    let (snapshot, _) = take(&mut pool, volume, "before");
+    open(&mut pool, volume);
+    pool.accept(done(&pool, volume));
+    pool.state.snapshots.get_mut(&snapshot).unwrap().delete_ms = pool.now_ms;
+    let task = begin(
+        &mut pool,
+        VolumeCommand::ExportVolume { volume, host, key: crate::state::TransferKey(1) }.into(),
+    );
+    let expires = |pool: &Pool| {
+        plan(&pool.state, &LeaderView::at(pool.now_ms))
+            .contains(&VolumeCommand::DeleteSnapshot { snapshot }.into())
+    };
+    assert!(!expires(&pool));
+    pool.accept(PoolCommand::CancelTask { task }.into());
+    assert!(expires(&pool));
+}
