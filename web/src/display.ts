@@ -201,6 +201,7 @@ const TASKS: Record<string, string> = {
   "backup.run": "Back up",
   "backup.restore": "Restore backup",
   "backup.verify": "Verify backups",
+  "backup.copy": "Copy backups",
   "backup.prune": "Prune backups",
   "backup.delete": "Delete backups",
   "backup.test": "Test restore",

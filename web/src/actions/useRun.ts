@@ -51,10 +51,12 @@ export function useRun(): Run {
     [navigate],
   );
 
+  // A task that has succeeded may have done less than expected, such as a revert without its memory.
+  const problems = task?.state === "failed" ? [task.error] : (task?.notes ?? []);
   const failed: Fault | undefined =
-    task?.state === "failed"
+    problems.length > 0
       ? {
-          message: sentence(task.error),
+          message: problems.map(sentence).join(" "),
           remedy: "",
           reason: "",
           object: "",

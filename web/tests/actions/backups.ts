@@ -69,10 +69,11 @@ export function backups(): void {
   test("a backup plan is created, paused, changed and deleted", async () => {
     const spec = Plan.defaultSpec("nas");
     await counted(Plan.add)("nightly", spec, meta());
+    const stored = { ...spec, copyTarget: "", copyKeep: expect.objectContaining({ last: 0, daily: 0 }) };
     await press(Plan.pause, plan);
-    expect((await plan())?.spec).toEqual({ ...spec, paused: true });
+    expect((await plan())?.spec).toEqual({ ...stored, paused: true });
     await press(Plan.resume, plan);
-    expect((await plan())?.spec).toEqual(spec);
+    expect((await plan())?.spec).toEqual(stored);
     const draft = {
       ...Plan.draftOf("nightly", spec),
       days: "sat sun",

@@ -25,6 +25,7 @@ export const defaultSpec = (target: string): BackupPlanSpec =>
   create(BackupPlanSpecSchema, {
     target,
     all: true,
+    everything: false,
     at: "02:00",
     timezone: Intl.DateTimeFormat().resolvedOptions().timeZone,
     keep: target ? { daily: 14, weekly: 8, monthly: 12 } : { daily: 7 },
@@ -34,7 +35,7 @@ export const defaultSpec = (target: string): BackupPlanSpec =>
 /** Returns the form values of a plan. */
 export const draftOf = (name: string, spec: BackupPlanSpec) => ({
   name,
-  scope: spec.all ? "all" : "some",
+  scope: spec.everything ? "everything" : spec.all ? "all" : "some",
   selector: spec.selector,
   vms: spec.vms.join(" "),
   groups: spec.groups.join(" "),
@@ -77,7 +78,8 @@ export function parse(
   return create(BackupPlanSpecSchema, {
     target,
     paused,
-    ...(draft.scope === "all"
+    everything: draft.scope === "everything",
+    ...(draft.scope !== "some"
       ? { all: true }
       : { vms: words(draft.vms), groups: words(draft.groups), selector: draft.selector.trim() }),
     except: words(draft.except),
@@ -113,7 +115,7 @@ export const commandOf = (name: string, spec: BackupPlanSpec, before?: BackupPla
   ...["backup", "plan", before ? "set" : "create", name],
   ...(spec.target ? ["--target", spec.target] : ["--snapshots"]),
   ...(spec.all
-    ? ["--all"]
+    ? [spec.everything ? "--everything" : "--all"]
     : [
         ...(before?.all ? ["--no-all"] : []),
         ...listFlags("--vm", spec.vms, before?.vms),

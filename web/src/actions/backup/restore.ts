@@ -23,13 +23,22 @@ export function freeName(original: string, taken: ReadonlyMap<string, unknown>):
   return name;
 }
 
+/** Returns the networks that are mapped to others. Naming a network would override the guard of a rehearsal. */
+const changed = (networks: RestoreOptions["networks"]) =>
+  Object.entries(networks).filter(([from, to]) => from !== to);
+
 export const restore = (backup: Backup, options: RestoreOptions, meta: Meta) =>
-  client(BackupService).restore({ meta, ...refOf(backup), ...options });
+  client(BackupService).restore({
+    meta,
+    ...refOf(backup),
+    ...options,
+    networks: Object.fromEntries(changed(options.networks)),
+  });
 
 export const commandOf = (backup: Backup, { name, disk, replace, networks }: RestoreOptions): string[] => [
   ...backupCommand("restore", backup),
   ...["--name", name || "NAME"],
   ...(disk ? ["--disk", disk] : []),
   ...(replace ? ["--replace"] : []),
-  ...Object.entries(networks).flatMap(([from, to]) => (from === to ? [] : ["--net", `${from}=${to}`])),
+  ...changed(networks).flatMap(([from, to]) => ["--net", `${from}=${to}`]),
 ];

@@ -22,6 +22,7 @@ import { capitalized, count, list } from "../../ui/format.ts";
 
 const SCOPES = [
   { value: "all", label: "All VMs, including future ones" },
+  { value: "everything", label: "All VMs, volumes and templates" },
   { value: "some", label: "By label, name or group" },
 ];
 const SCHEDULES = [

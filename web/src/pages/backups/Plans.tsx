@@ -70,9 +70,18 @@ export function Plans({ plans, targets, onChange }: Properties) {
   );
 }
 
-function summaryOf({ target, all, vms, groups, volumes, except, selector }: BackupPlanSpec): string {
+function summaryOf({
+  target,
+  all,
+  everything,
+  vms,
+  groups,
+  volumes,
+  except,
+  selector,
+}: BackupPlanSpec): string {
   const included = [
-    ...(all ? ["all VMs"] : vms),
+    ...(all ? [everything ? "all VMs, volumes and templates" : "all VMs"] : vms),
     ...(selector ? [`everything that matches ${selector}`] : []),
     ...groups.map(name => `group ${name}`),
     ...volumes.map(name => `volume ${name}`),
@@ -89,6 +98,7 @@ function detailsOf(plan: BackupPlan) {
   return [
     at ? `${list(days.map(capitalized)) || "Daily"} at ${at} (${timezone})` : `Every ${span(everyMs)}`,
     `keeps ${list(rules) || "all"}`,
+    !!plan.spec?.copyTarget && `copies to ${plan.spec.copyTarget}`,
     test !== "never" && test && `${test} test restore`,
     plan.lastMs > 0n && `last run ${moment(plan.lastMs)}`,
     plan.nextMs > 0n && `next run ${moment(plan.nextMs)}`,

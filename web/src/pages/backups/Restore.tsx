@@ -15,11 +15,17 @@ import { vmPath, volumePath } from "../../display.ts";
 import { useLive } from "../../live/index.ts";
 import { Dialog } from "../../ui/Dialog.tsx";
 import { Check, Select, TextField } from "../../ui/Form.tsx";
-import { bytes, moment } from "../../ui/format.ts";
+import { bytes, capitalized, moment } from "../../ui/format.ts";
 import { plain } from "../../ui/plain.ts";
 import { Text } from "../../ui/Text.tsx";
 import { Tasks } from "../parts/Tasks.tsx";
 import { Problem } from "./Entry.tsx";
+
+const RESULTS = {
+  vm: { noun: "VM", creates: "a stopped VM with new disks", next: "start", pathOf: vmPath },
+  volume: { noun: "volume", creates: "a new volume", next: "attach", pathOf: volumePath },
+  template: { noun: "template", creates: "a new template", next: "use", pathOf: () => "/templates" },
+};
 
 interface Properties {
   backup: Backup;
@@ -36,8 +42,9 @@ export function Restore({ backup, original, onClose }: Properties) {
   const [response, setResponse] = useState<Typed<RestoreBackupResponse>>();
   const mapping = useNetworkMapping(backup);
   const isVm = backup.content === "vm" && !disk;
+  const result = isVm ? RESULTS.vm : backup.content === "template" ? RESULTS.template : RESULTS.volume;
   const taken = useLive(pool => (isVm ? pool.vmByName : pool.volumeByName));
-  if (response) return <Progress response={response} isVm={isVm} onClose={onClose} />;
+  if (response) return <Progress response={response} result={result} onClose={onClose} />;
 
   const canReplace = isVm && taken.has(original);
   const replace = canReplace && wantsReplace;
@@ -61,7 +68,7 @@ export function Restore({ backup, original, onClose }: Properties) {
       onDone={() => undefined}
       onClose={onClose}
     >
-      <p>This creates {isVm ? "a stopped VM with new disks" : "a new volume"}. No data is overwritten.</p>
+      <p>This creates {result.creates}. No data is overwritten.</p>
       {backup.damaged && <Problem tone="bad" text="This backup is damaged, so the restore may fail." />}
       {backup.content === "vm" && (
         <Select
@@ -81,7 +88,7 @@ export function Restore({ backup, original, onClose }: Properties) {
         />
       )}
       {!replace && (
-        <TextField label={isVm ? "VM name" : "Volume name"} value={name} onChange={setName} required />
+        <TextField label={`${capitalized(result.noun)} name`} value={name} onChange={setName} required />
       )}
       {isVm && mapping.fields}
     </FormDialog>
@@ -129,11 +136,11 @@ function useNetworkMapping(backup: Backup) {
 
 interface ProgressProperties {
   response: Typed<RestoreBackupResponse>;
-  isVm: boolean;
+  result: typeof RESULTS.vm;
   onClose: () => void;
 }
 
-function Progress({ response, isVm, onClose }: ProgressProperties) {
+function Progress({ response, result, onClose }: ProgressProperties) {
   const { name, notes } = response;
   // The stream drops ended tasks after some minutes, so remember the last state.
   const [task, setTask] = useState(response.task);
@@ -149,11 +156,11 @@ function Progress({ response, isVm, onClose }: ProgressProperties) {
             <p>The restore continues if you close this dialog.</p>
           </>
         ) : isDone ? (
-          <p>{isVm ? "The VM is ready to start." : "The volume is ready to attach."}</p>
+          <p>{`The ${result.noun} is ready to ${result.next}.`}</p>
         ) : (
           <Problem tone="bad" text={`Nothing was restored: ${task?.error || "the task was cancelled"}`} />
         )}
-        {notes.map(note => (
+        {[...notes, ...(task?.notes ?? [])].map(note => (
           <p key={note} className="soft">
             <Text>{sentence(note)}</Text>
           </p>
@@ -167,8 +174,8 @@ function Progress({ response, isVm, onClose }: ProgressProperties) {
           Close
         </button>
         {isDone && (
-          <Link className="btn main" to={isVm ? vmPath(name) : volumePath(name)}>
-            Open {isVm ? "VM" : "volume"}
+          <Link className="btn main" to={result.pathOf(name)}>
+            Open {result.noun}
           </Link>
         )}
       </div>

@@ -12,7 +12,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file pool/v1/backup.proto.
  */
 export const file_pool_v1_backup: GenFile = /*@__PURE__*/
-  fileDesc("ChRwb29sL3YxL2JhY2t1cC5wcm90bxIHcG9vbC52MSLyAQoMQmFja3VwVGFyZ2V0EgoKAmlkGAEgASgEEgwKBG5hbWUYAiABKAkSDwoHc3RvcmFnZRgDIAEoCRIQCghsb2NhdGlvbhgEIAEoCRIRCglyZWFkX29ubHkYBSABKAgSDQoFb3duZXIYBiABKAkSFwoPYnl0ZXNfcGVyX3NfbWF4GAcgASgEEioKBWhvc3RzGAggAygLMhsucG9vbC52MS5CYWNrdXBUYXJnZXRBdEhvc3QSFAoMcmVwb3NpdG9yaWVzGAkgASgNEhQKDHN0b3JlZF9ieXRlcxgKIAEoBBISCgpjcmVhdGVkX21zGAsgASgEIjMKEkJhY2t1cFRhcmdldEF0SG9zdBIMCgRob3N0GAEgASgJEg8KB3Byb2JsZW0YAiABKAkiYQoNUzNDcmVkZW50aWFscxIVCg1hY2Nlc3Nfa2V5X2lkGAEgASgJEhkKEXNlY3JldF9hY2Nlc3Nfa2V5GAIgASgJEg4KBnJlZ2lvbhgDIAEoCRIOCgZjYV9wZW0YBCABKAki2wEKFkFkZEJhY2t1cFRhcmdldFJlcXVlc3QSIgoEbWV0YRgBIAEoCzIULnBvb2wudjEuUmVxdWVzdE1ldGESDAoEbmFtZRgCIAEoCRIOCgZmb2xkZXIYAyABKAkSDgoGczNfdXJsGAQgASgJEisKC2NyZWRlbnRpYWxzGAUgASgLMhYucG9vbC52MS5TM0NyZWRlbnRpYWxzEgsKA2tleRgGIAEoCRIOCgZjcmVhdGUYByABKAgSFwoPYnl0ZXNfcGVyX3NfbWF4GAggASgEEgwKBGhvc3QYCSABKAkiQQoYTGlzdEJhY2t1cFRhcmdldHNSZXF1ZXN0EhEKCXBhZ2Vfc2l6ZRgOIAEoDRISCgpwYWdlX3Rva2VuGA8gASgJIm4KGUxpc3RCYWNrdXBUYXJnZXRzUmVzcG9uc2USEAoIcmV2aXNpb24YASABKAQSJgoHdGFyZ2V0cxgCIAMoCzIVLnBvb2wudjEuQmFja3VwVGFyZ2V0EhcKD25leHRfcGFnZV90b2tlbhgPIAEoCSKrAQoWU2V0QmFja3VwVGFyZ2V0UmVxdWVzdBIiCgRtZXRhGAEgASgLMhQucG9vbC52MS5SZXF1ZXN0TWV0YRIOCgZ0YXJnZXQYAiABKAkSHAoPYnl0ZXNfcGVyX3NfbWF4GAMgASgESACIAQESKwoLY3JlZGVudGlhbHMYBCABKAsyFi5wb29sLnYxLlMzQ3JlZGVudGlhbHNCEgoQX2J5dGVzX3Blcl9zX21heCJFCg9CYWNrdXBUYXJnZXRSZWYSIgoEbWV0YRgBIAEoCzIULnBvb2wudjEuUmVxdWVzdE1ldGESDgoGdGFyZ2V0GAIgASgJIoECCg5CYWNrdXBQbGFuU3BlYxIOCgZ0YXJnZXQYASABKAkSCwoDYWxsGAIgASgIEgsKA3ZtcxgDIAMoCRIOCgZncm91cHMYBCADKAkSDwoHdm9sdW1lcxgFIAMoCRIOCgZleGNlcHQYBiADKAkSCgoCYXQYByABKAkSDAoEZGF5cxgIIAMoCRIQCghldmVyeV9tcxgJIAEoBBIQCgh0aW1lem9uZRgKIAEoCRImCgRrZWVwGAsgASgLMhgucG9vbC52MS5CYWNrdXBSZXRlbnRpb24SDAoEdGVzdBgMIAEoCRIOCgZwYXVzZWQYDSABKAgSEAoIc2VsZWN0b3IYDiABKAkibwoPQmFja3VwUmV0ZW50aW9uEgwKBGxhc3QYASABKA0SDgoGaG91cmx5GAIgASgNEg0KBWRhaWx5GAMgASgNEg4KBndlZWtseRgEIAEoDRIPCgdtb250aGx5GAUgASgNEg4KBnllYXJseRgGIAEoDSKBAQoKQmFja3VwUGxhbhIKCgJpZBgBIAEoBBIMCgRuYW1lGAIgASgJEiUKBHNwZWMYAyABKAsyFy5wb29sLnYxLkJhY2t1cFBsYW5TcGVjEg8KB25leHRfbXMYBCABKAQSDwoHbGFzdF9tcxgFIAEoBBIQCghzZWxlY3RlZBgGIAEoDSJsChFCYWNrdXBQbGFuUmVxdWVzdBIiCgRtZXRhGAEgASgLMhQucG9vbC52MS5SZXF1ZXN0TWV0YRIMCgRuYW1lGAIgASgJEiUKBHNwZWMYAyABKAsyFy5wb29sLnYxLkJhY2t1cFBsYW5TcGVjIkEKDUJhY2t1cFBsYW5SZWYSIgoEbWV0YRgBIAEoCzIULnBvb2wudjEuUmVxdWVzdE1ldGESDAoEcGxhbhgCIAEoCSI/ChZMaXN0QmFja3VwUGxhbnNSZXF1ZXN0EhEKCXBhZ2Vfc2l6ZRgOIAEoDRISCgpwYWdlX3Rva2VuGA8gASgJImgKF0xpc3RCYWNrdXBQbGFuc1Jlc3BvbnNlEhAKCHJldmlzaW9uGAEgASgEEiIKBXBsYW5zGAIgAygLMhMucG9vbC52MS5CYWNrdXBQbGFuEhcKD25leHRfcGFnZV90b2tlbhgPIAEoCSI8CgtCYWNrdXBUYXNrcxIcCgV0YXNrcxgBIAMoCzINLnBvb2wudjEuVGFzaxIPCgdza2lwcGVkGAIgAygJIncKEFJ1bkJhY2t1cFJlcXVlc3QSIgoEbWV0YRgBIAEoCzIULnBvb2wudjEuUmVxdWVzdE1ldGESDgoGc291cmNlGAIgASgJEg4KBnRhcmdldBgDIAEoCRIMCgRmdWxsGAQgASgIEhEKCW5vX2ZyZWV6ZRgFIAEoCCLiAQoQQmFja3VwUmVwb3NpdG9yeRIOCgZ0YXJnZXQYASABKAkSDAoEcGF0aBgCIAEoCRIPCgdjb250ZW50GAMgASgJEgwKBG5hbWUYBCABKAkSEAoIb3JwaGFuZWQYBSABKAgSDwoHYmFja3VwcxgGIAEoDRIUCgxzdG9yZWRfYnl0ZXMYByABKAQSDwoHbGFzdF9tcxgIIAEoBBITCgt2ZXJpZmllZF9tcxgJIAEoBBIRCgl0ZXN0ZWRfbXMYCiABKAQSDwoHcHJvYmxlbRgLIAEoCRIOCgZkYW1hZ2UYDCABKAkiVgodTGlzdEJhY2t1cFJlcG9zaXRvcmllc1JlcXVlc3QSDgoGdGFyZ2V0GAEgASgJEhEKCXBhZ2Vfc2l6ZRgOIAEoDRISCgpwYWdlX3Rva2VuGA8gASgJInwKHkxpc3RCYWNrdXBSZXBvc2l0b3JpZXNSZXNwb25zZRIQCghyZXZpc2lvbhgBIAEoBBIvCgxyZXBvc2l0b3JpZXMYAiADKAsyGS5wb29sLnYxLkJhY2t1cFJlcG9zaXRvcnkSFwoPbmV4dF9wYWdlX3Rva2VuGA8gASgJIqsCCgZCYWNrdXASCgoCaWQYASABKAkSDgoGdGFyZ2V0GAIgASgJEhIKCnJlcG9zaXRvcnkYAyABKAkSDwoHY29udGVudBgEIAEoCRIMCgRuYW1lGAUgASgJEhIKCmNyZWF0ZWRfbXMYBiABKAQSDAoEcGxhbhgHIAEoCRIOCgZmcm96ZW4YCCABKAgSEgoKbm90X2Zyb3plbhgJIAEoCRIiCgVkaXNrcxgKIAMoCzITLnBvb2wudjEuQmFja3VwRGlzaxISCgpyZWFkX2J5dGVzGAsgASgEEhMKC2FkZGVkX2J5dGVzGAwgASgEEg4KBnBpbm5lZBgNIAEoCBIMCgRrZXB0GA4gAygJEg8KB2RhbWFnZWQYDyABKAgSEAoIbmV0d29ya3MYECADKAkiQAoKQmFja3VwRGlzaxIOCgZmb2xkZXIYASABKAkSDgoGdm9sdW1lGAIgASgJEhIKCnNpemVfYnl0ZXMYAyABKAQiWwoSTGlzdEJhY2t1cHNSZXF1ZXN0Eg4KBnNvdXJjZRgBIAEoCRIOCgZ0YXJnZXQYAiABKAkSEQoJcGFnZV9zaXplGA4gASgNEhIKCnBhZ2VfdG9rZW4YDyABKAkiYgoTTGlzdEJhY2t1cHNSZXNwb25zZRIgCgdiYWNrdXBzGAIgAygLMg8ucG9vbC52MS5CYWNrdXASEAoIcHJvYmxlbXMYAyADKAkSFwoPbmV4dF9wYWdlX3Rva2VuGA8gASgJIk8KCUJhY2t1cFJlZhIiCgRtZXRhGAEgASgLMhQucG9vbC52MS5SZXF1ZXN0TWV0YRIOCgZiYWNrdXAYAiABKAkSDgoGdGFyZ2V0GAMgASgJImYKEFBpbkJhY2t1cFJlcXVlc3QSIgoEbWV0YRgBIAEoCzIULnBvb2wudjEuUmVxdWVzdE1ldGESDgoGYmFja3VwGAIgASgJEg4KBnRhcmdldBgDIAEoCRIOCgZwaW5uZWQYBCABKAgiiQIKFFJlc3RvcmVCYWNrdXBSZXF1ZXN0EiIKBG1ldGEYASABKAsyFC5wb29sLnYxLlJlcXVlc3RNZXRhEg4KBmJhY2t1cBgCIAEoCRIOCgZ0YXJnZXQYAyABKAkSDAoEbmFtZRgEIAEoCRIMCgRkaXNrGAUgASgJEg8KB3JlcGxhY2UYBiABKAgSPQoIbmV0d29ya3MYByADKAsyKy5wb29sLnYxLlJlc3RvcmVCYWNrdXBSZXF1ZXN0Lk5ldHdvcmtzRW50cnkSEAoIcmVwbGljYXMYCCABKA0aLwoNTmV0d29ya3NFbnRyeRILCgNrZXkYASABKAkSDQoFdmFsdWUYAiABKAk6AjgBIlEKFVJlc3RvcmVCYWNrdXBSZXNwb25zZRIbCgR0YXNrGAEgASgLMg0ucG9vbC52MS5UYXNrEgwKBG5hbWUYAiABKAkSDQoFbm90ZXMYAyADKAkiZwoUVmVyaWZ5QmFja3Vwc1JlcXVlc3QSIgoEbWV0YRgBIAEoCzIULnBvb2wudjEuUmVxdWVzdE1ldGESDgoGc291cmNlGAIgASgJEg4KBnRhcmdldBgDIAEoCRILCgNhbGwYBCABKAgiWQoTUHJ1bmVCYWNrdXBzUmVxdWVzdBIiCgRtZXRhGAEgASgLMhQucG9vbC52MS5SZXF1ZXN0TWV0YRIOCgZzb3VyY2UYAiABKAkSDgoGdGFyZ2V0GAMgASgJImQKEkJhY2t1cEZpbGVzUmVxdWVzdBIOCgZiYWNrdXAYASABKAkSDgoGdGFyZ2V0GAIgASgJEgwKBHBhdGgYAyABKAkSEwoLZmlsZV9zeXN0ZW0YBCABKAkSCwoDZ2V0GAUgASgIIk8KD0JhY2t1cEZpbGVzUGFydBIhCgRmaWxlGAEgASgLMhMucG9vbC52MS5CYWNrdXBGaWxlEgwKBGRhdGEYAiABKAwSCwoDZW5kGAMgASgIInAKCkJhY2t1cEZpbGUSDAoEcGF0aBgBIAEoCRIRCglmaWxlX3R5cGUYAiABKAkSEgoKc2l6ZV9ieXRlcxgDIAEoBBIOCgZkZXRhaWwYBCABKAkSDwoHcHJvYmxlbRgFIAEoCRIMCgRtb2RlGAYgASgNIjUKEkJhY2t1cEFnZW50UmVxdWVzdBIOCgZ0YXJnZXQYASABKAwSDwoHcmVxdWVzdBgCIAEoDCIvChBCYWNrdXBBZ2VudEV2ZW50Eg0KBWV2ZW50GAEgASgMEgwKBGRhdGEYAiABKAwylAMKE0JhY2t1cFRhcmdldFNlcnZpY2USPQoDQWRkEh8ucG9vbC52MS5BZGRCYWNrdXBUYXJnZXRSZXF1ZXN0GhUucG9vbC52MS5CYWNrdXBUYXJnZXQSTQoETGlzdBIhLnBvb2wudjEuTGlzdEJhY2t1cFRhcmdldHNSZXF1ZXN0GiIucG9vbC52MS5MaXN0QmFja3VwVGFyZ2V0c1Jlc3BvbnNlEj0KA1NldBIfLnBvb2wudjEuU2V0QmFja3VwVGFyZ2V0UmVxdWVzdBoVLnBvb2wudjEuQmFja3VwVGFyZ2V0EjgKBUNoZWNrEhgucG9vbC52MS5CYWNrdXBUYXJnZXRSZWYaFS5wb29sLnYxLkJhY2t1cFRhcmdldBI7CghUYWtlT3ZlchIYLnBvb2wudjEuQmFja3VwVGFyZ2V0UmVmGhUucG9vbC52MS5CYWNrdXBUYXJnZXQSOQoGUmVtb3ZlEhgucG9vbC52MS5CYWNrdXBUYXJnZXRSZWYaFS5wb29sLnYxLkJhY2t1cFRhcmdldDK9AgoRQmFja3VwUGxhblNlcnZpY2USOQoGQ3JlYXRlEhoucG9vbC52MS5CYWNrdXBQbGFuUmVxdWVzdBoTLnBvb2wudjEuQmFja3VwUGxhbhI2CgNTZXQSGi5wb29sLnYxLkJhY2t1cFBsYW5SZXF1ZXN0GhMucG9vbC52MS5CYWNrdXBQbGFuEkkKBExpc3QSHy5wb29sLnYxLkxpc3RCYWNrdXBQbGFuc1JlcXVlc3QaIC5wb29sLnYxLkxpc3RCYWNrdXBQbGFuc1Jlc3BvbnNlEjMKA1J1bhIWLnBvb2wudjEuQmFja3VwUGxhblJlZhoULnBvb2wudjEuQmFja3VwVGFza3MSNQoGRGVsZXRlEhYucG9vbC52MS5CYWNrdXBQbGFuUmVmGhMucG9vbC52MS5CYWNrdXBQbGFuMq8FCg1CYWNrdXBTZXJ2aWNlEi8KA1J1bhIZLnBvb2wudjEuUnVuQmFja3VwUmVxdWVzdBoNLnBvb2wudjEuVGFzaxJjChBMaXN0UmVwb3NpdG9yaWVzEiYucG9vbC52MS5MaXN0QmFja3VwUmVwb3NpdG9yaWVzUmVxdWVzdBonLnBvb2wudjEuTGlzdEJhY2t1cFJlcG9zaXRvcmllc1Jlc3BvbnNlEkEKBExpc3QSGy5wb29sLnYxLkxpc3RCYWNrdXBzUmVxdWVzdBocLnBvb2wudjEuTGlzdEJhY2t1cHNSZXNwb25zZRIrCgRTaG93EhIucG9vbC52MS5CYWNrdXBSZWYaDy5wb29sLnYxLkJhY2t1cBJICgdSZXN0b3JlEh0ucG9vbC52MS5SZXN0b3JlQmFja3VwUmVxdWVzdBoeLnBvb2wudjEuUmVzdG9yZUJhY2t1cFJlc3BvbnNlEikKBFRlc3QSEi5wb29sLnYxLkJhY2t1cFJlZhoNLnBvb2wudjEuVGFzaxIxCgNQaW4SGS5wb29sLnYxLlBpbkJhY2t1cFJlcXVlc3QaDy5wb29sLnYxLkJhY2t1cBIyCgZEZWxldGUSEi5wb29sLnYxLkJhY2t1cFJlZhoULnBvb2wudjEuQmFja3VwVGFza3MSPQoGVmVyaWZ5Eh0ucG9vbC52MS5WZXJpZnlCYWNrdXBzUmVxdWVzdBoULnBvb2wudjEuQmFja3VwVGFza3MSOwoFUHJ1bmUSHC5wb29sLnYxLlBydW5lQmFja3Vwc1JlcXVlc3QaFC5wb29sLnYxLkJhY2t1cFRhc2tzEkAKBUZpbGVzEhsucG9vbC52MS5CYWNrdXBGaWxlc1JlcXVlc3QaGC5wb29sLnYxLkJhY2t1cEZpbGVzUGFydDABMlYKEkJhY2t1cEFnZW50U2VydmljZRJACgRDYWxsEhsucG9vbC52MS5CYWNrdXBBZ2VudFJlcXVlc3QaGS5wb29sLnYxLkJhY2t1cEFnZW50RXZlbnQwAWIGcHJvdG8z", [file_pool_v1_common]);
+  fileDesc("ChRwb29sL3YxL2JhY2t1cC5wcm90bxIHcG9vbC52MSLyAQoMQmFja3VwVGFyZ2V0EgoKAmlkGAEgASgEEgwKBG5hbWUYAiABKAkSDwoHc3RvcmFnZRgDIAEoCRIQCghsb2NhdGlvbhgEIAEoCRIRCglyZWFkX29ubHkYBSABKAgSDQoFb3duZXIYBiABKAkSFwoPYnl0ZXNfcGVyX3NfbWF4GAcgASgEEioKBWhvc3RzGAggAygLMhsucG9vbC52MS5CYWNrdXBUYXJnZXRBdEhvc3QSFAoMcmVwb3NpdG9yaWVzGAkgASgNEhQKDHN0b3JlZF9ieXRlcxgKIAEoBBISCgpjcmVhdGVkX21zGAsgASgEIjMKEkJhY2t1cFRhcmdldEF0SG9zdBIMCgRob3N0GAEgASgJEg8KB3Byb2JsZW0YAiABKAkiYQoNUzNDcmVkZW50aWFscxIVCg1hY2Nlc3Nfa2V5X2lkGAEgASgJEhkKEXNlY3JldF9hY2Nlc3Nfa2V5GAIgASgJEg4KBnJlZ2lvbhgDIAEoCRIOCgZjYV9wZW0YBCABKAki2wEKFkFkZEJhY2t1cFRhcmdldFJlcXVlc3QSIgoEbWV0YRgBIAEoCzIULnBvb2wudjEuUmVxdWVzdE1ldGESDAoEbmFtZRgCIAEoCRIOCgZmb2xkZXIYAyABKAkSDgoGczNfdXJsGAQgASgJEisKC2NyZWRlbnRpYWxzGAUgASgLMhYucG9vbC52MS5TM0NyZWRlbnRpYWxzEgsKA2tleRgGIAEoCRIOCgZjcmVhdGUYByABKAgSFwoPYnl0ZXNfcGVyX3NfbWF4GAggASgEEgwKBGhvc3QYCSABKAkiQQoYTGlzdEJhY2t1cFRhcmdldHNSZXF1ZXN0EhEKCXBhZ2Vfc2l6ZRgOIAEoDRISCgpwYWdlX3Rva2VuGA8gASgJIm4KGUxpc3RCYWNrdXBUYXJnZXRzUmVzcG9uc2USEAoIcmV2aXNpb24YASABKAQSJgoHdGFyZ2V0cxgCIAMoCzIVLnBvb2wudjEuQmFja3VwVGFyZ2V0EhcKD25leHRfcGFnZV90b2tlbhgPIAEoCSLLAQoWU2V0QmFja3VwVGFyZ2V0UmVxdWVzdBIiCgRtZXRhGAEgASgLMhQucG9vbC52MS5SZXF1ZXN0TWV0YRIOCgZ0YXJnZXQYAiABKAkSHAoPYnl0ZXNfcGVyX3NfbWF4GAMgASgESACIAQESKwoLY3JlZGVudGlhbHMYBCABKAsyFi5wb29sLnYxLlMzQ3JlZGVudGlhbHMSDgoGZm9sZGVyGAUgASgJEg4KBnMzX3VybBgGIAEoCUISChBfYnl0ZXNfcGVyX3NfbWF4IkUKD0JhY2t1cFRhcmdldFJlZhIiCgRtZXRhGAEgASgLMhQucG9vbC52MS5SZXF1ZXN0TWV0YRIOCgZ0YXJnZXQYAiABKAkigAMKDkJhY2t1cFBsYW5TcGVjEg4KBnRhcmdldBgBIAEoCRILCgNhbGwYAiABKAgSCwoDdm1zGAMgAygJEg4KBmdyb3VwcxgEIAMoCRIPCgd2b2x1bWVzGAUgAygJEg4KBmV4Y2VwdBgGIAMoCRIKCgJhdBgHIAEoCRIMCgRkYXlzGAggAygJEhAKCGV2ZXJ5X21zGAkgASgEEhAKCHRpbWV6b25lGAogASgJEiYKBGtlZXAYCyABKAsyGC5wb29sLnYxLkJhY2t1cFJldGVudGlvbhIMCgR0ZXN0GAwgASgJEg4KBnBhdXNlZBgNIAEoCBIQCghzZWxlY3RvchgOIAEoCRIXCgpldmVyeXRoaW5nGA8gASgISACIAQESGAoLY29weV90YXJnZXQYECABKAlIAYgBARIrCgljb3B5X2tlZXAYESABKAsyGC5wb29sLnYxLkJhY2t1cFJldGVudGlvbkINCgtfZXZlcnl0aGluZ0IOCgxfY29weV90YXJnZXQibwoPQmFja3VwUmV0ZW50aW9uEgwKBGxhc3QYASABKA0SDgoGaG91cmx5GAIgASgNEg0KBWRhaWx5GAMgASgNEg4KBndlZWtseRgEIAEoDRIPCgdtb250aGx5GAUgASgNEg4KBnllYXJseRgGIAEoDSKBAQoKQmFja3VwUGxhbhIKCgJpZBgBIAEoBBIMCgRuYW1lGAIgASgJEiUKBHNwZWMYAyABKAsyFy5wb29sLnYxLkJhY2t1cFBsYW5TcGVjEg8KB25leHRfbXMYBCABKAQSDwoHbGFzdF9tcxgFIAEoBBIQCghzZWxlY3RlZBgGIAEoDSJsChFCYWNrdXBQbGFuUmVxdWVzdBIiCgRtZXRhGAEgASgLMhQucG9vbC52MS5SZXF1ZXN0TWV0YRIMCgRuYW1lGAIgASgJEiUKBHNwZWMYAyABKAsyFy5wb29sLnYxLkJhY2t1cFBsYW5TcGVjIkEKDUJhY2t1cFBsYW5SZWYSIgoEbWV0YRgBIAEoCzIULnBvb2wudjEuUmVxdWVzdE1ldGESDAoEcGxhbhgCIAEoCSI/ChZMaXN0QmFja3VwUGxhbnNSZXF1ZXN0EhEKCXBhZ2Vfc2l6ZRgOIAEoDRISCgpwYWdlX3Rva2VuGA8gASgJImgKF0xpc3RCYWNrdXBQbGFuc1Jlc3BvbnNlEhAKCHJldmlzaW9uGAEgASgEEiIKBXBsYW5zGAIgAygLMhMucG9vbC52MS5CYWNrdXBQbGFuEhcKD25leHRfcGFnZV90b2tlbhgPIAEoCSI8CgtCYWNrdXBUYXNrcxIcCgV0YXNrcxgBIAMoCzINLnBvb2wudjEuVGFzaxIPCgdza2lwcGVkGAIgAygJIncKEFJ1bkJhY2t1cFJlcXVlc3QSIgoEbWV0YRgBIAEoCzIULnBvb2wudjEuUmVxdWVzdE1ldGESDgoGc291cmNlGAIgASgJEg4KBnRhcmdldBgDIAEoCRIMCgRmdWxsGAQgASgIEhEKCW5vX2ZyZWV6ZRgFIAEoCCLzAQoQQmFja3VwUmVwb3NpdG9yeRIOCgZ0YXJnZXQYASABKAkSDAoEcGF0aBgCIAEoCRIPCgdjb250ZW50GAMgASgJEgwKBG5hbWUYBCABKAkSEAoIb3JwaGFuZWQYBSABKAgSDwoHYmFja3VwcxgGIAEoDRIUCgxzdG9yZWRfYnl0ZXMYByABKAQSDwoHbGFzdF9tcxgIIAEoBBITCgt2ZXJpZmllZF9tcxgJIAEoBBIRCgl0ZXN0ZWRfbXMYCiABKAQSDwoHcHJvYmxlbRgLIAEoCRIOCgZkYW1hZ2UYDCABKAkSDwoHZGVsZXRlZBgNIAEoCCJWCh1MaXN0QmFja3VwUmVwb3NpdG9yaWVzUmVxdWVzdBIOCgZ0YXJnZXQYASABKAkSEQoJcGFnZV9zaXplGA4gASgNEhIKCnBhZ2VfdG9rZW4YDyABKAkifAoeTGlzdEJhY2t1cFJlcG9zaXRvcmllc1Jlc3BvbnNlEhAKCHJldmlzaW9uGAEgASgEEi8KDHJlcG9zaXRvcmllcxgCIAMoCzIZLnBvb2wudjEuQmFja3VwUmVwb3NpdG9yeRIXCg9uZXh0X3BhZ2VfdG9rZW4YDyABKAkiUQoRVW5wcm90ZWN0ZWRPYmplY3QSDwoHY29udGVudBgBIAEoCRIMCgRuYW1lGAIgASgJEgwKBGxvc3QYAyABKAgSDwoHbGFzdF9tcxgEIAEoBCI/ChZMaXN0VW5wcm90ZWN0ZWRSZXF1ZXN0EhEKCXBhZ2Vfc2l6ZRgOIAEoDRISCgpwYWdlX3Rva2VuGA8gASgJInEKF0xpc3RVbnByb3RlY3RlZFJlc3BvbnNlEhAKCHJldmlzaW9uGAEgASgEEisKB29iamVjdHMYAiADKAsyGi5wb29sLnYxLlVucHJvdGVjdGVkT2JqZWN0EhcKD25leHRfcGFnZV90b2tlbhgPIAEoCSK3AgoGQmFja3VwEgoKAmlkGAEgASgJEg4KBnRhcmdldBgCIAEoCRISCgpyZXBvc2l0b3J5GAMgASgJEg8KB2NvbnRlbnQYBCABKAkSDAoEbmFtZRgFIAEoCRISCgpjcmVhdGVkX21zGAYgASgEEgwKBHBsYW4YByABKAkSDgoGZnJvemVuGAggASgIEhIKCm5vdF9mcm96ZW4YCSABKAkSIgoFZGlza3MYCiADKAsyEy5wb29sLnYxLkJhY2t1cERpc2sSEgoKcmVhZF9ieXRlcxgLIAEoBBITCgthZGRlZF9ieXRlcxgMIAEoBBIOCgZwaW5uZWQYDSABKAgSDAoEa2VwdBgOIAMoCRIPCgdkYW1hZ2VkGA8gASgIEhAKCG5ldHdvcmtzGBAgAygJEgoKAnZtGBEgASgJIkAKCkJhY2t1cERpc2sSDgoGZm9sZGVyGAEgASgJEg4KBnZvbHVtZRgCIAEoCRISCgpzaXplX2J5dGVzGAMgASgEIlsKEkxpc3RCYWNrdXBzUmVxdWVzdBIOCgZzb3VyY2UYASABKAkSDgoGdGFyZ2V0GAIgASgJEhEKCXBhZ2Vfc2l6ZRgOIAEoDRISCgpwYWdlX3Rva2VuGA8gASgJImIKE0xpc3RCYWNrdXBzUmVzcG9uc2USIAoHYmFja3VwcxgCIAMoCzIPLnBvb2wudjEuQmFja3VwEhAKCHByb2JsZW1zGAMgAygJEhcKD25leHRfcGFnZV90b2tlbhgPIAEoCSJPCglCYWNrdXBSZWYSIgoEbWV0YRgBIAEoCzIULnBvb2wudjEuUmVxdWVzdE1ldGESDgoGYmFja3VwGAIgASgJEg4KBnRhcmdldBgDIAEoCSJmChBQaW5CYWNrdXBSZXF1ZXN0EiIKBG1ldGEYASABKAsyFC5wb29sLnYxLlJlcXVlc3RNZXRhEg4KBmJhY2t1cBgCIAEoCRIOCgZ0YXJnZXQYAyABKAkSDgoGcGlubmVkGAQgASgIIrUCChRSZXN0b3JlQmFja3VwUmVxdWVzdBIiCgRtZXRhGAEgASgLMhQucG9vbC52MS5SZXF1ZXN0TWV0YRIOCgZiYWNrdXAYAiABKAkSDgoGdGFyZ2V0GAMgASgJEgwKBG5hbWUYBCABKAkSDAoEZGlzaxgFIAEoCRIPCgdyZXBsYWNlGAYgASgIEj0KCG5ldHdvcmtzGAcgAygLMisucG9vbC52MS5SZXN0b3JlQmFja3VwUmVxdWVzdC5OZXR3b3Jrc0VudHJ5EhAKCHJlcGxpY2FzGAggASgNEhQKDHNraXBfZGFtYWdlZBgJIAEoCBIUCgxyZXBsYWNlX2xvc3QYCiABKAgaLwoNTmV0d29ya3NFbnRyeRILCgNrZXkYASABKAkSDQoFdmFsdWUYAiABKAk6AjgBIlEKFVJlc3RvcmVCYWNrdXBSZXNwb25zZRIbCgR0YXNrGAEgASgLMg0ucG9vbC52MS5UYXNrEgwKBG5hbWUYAiABKAkSDQoFbm90ZXMYAyADKAkiZwoUVmVyaWZ5QmFja3Vwc1JlcXVlc3QSIgoEbWV0YRgBIAEoCzIULnBvb2wudjEuUmVxdWVzdE1ldGESDgoGc291cmNlGAIgASgJEg4KBnRhcmdldBgDIAEoCRILCgNhbGwYBCABKAgiWQoTUHJ1bmVCYWNrdXBzUmVxdWVzdBIiCgRtZXRhGAEgASgLMhQucG9vbC52MS5SZXF1ZXN0TWV0YRIOCgZzb3VyY2UYAiABKAkSDgoGdGFyZ2V0GAMgASgJImQKEkJhY2t1cEZpbGVzUmVxdWVzdBIOCgZiYWNrdXAYASABKAkSDgoGdGFyZ2V0GAIgASgJEgwKBHBhdGgYAyABKAkSEwoLZmlsZV9zeXN0ZW0YBCABKAkSCwoDZ2V0GAUgASgIIk8KD0JhY2t1cEZpbGVzUGFydBIhCgRmaWxlGAEgASgLMhMucG9vbC52MS5CYWNrdXBGaWxlEgwKBGRhdGEYAiABKAwSCwoDZW5kGAMgASgIInAKCkJhY2t1cEZpbGUSDAoEcGF0aBgBIAEoCRIRCglmaWxlX3R5cGUYAiABKAkSEgoKc2l6ZV9ieXRlcxgDIAEoBBIOCgZkZXRhaWwYBCABKAkSDwoHcHJvYmxlbRgFIAEoCRIMCgRtb2RlGAYgASgNIjUKEkJhY2t1cEFnZW50UmVxdWVzdBIOCgZ0YXJnZXQYASABKAwSDwoHcmVxdWVzdBgCIAEoDCIvChBCYWNrdXBBZ2VudEV2ZW50Eg0KBWV2ZW50GAEgASgMEgwKBGRhdGEYAiABKAwylAMKE0JhY2t1cFRhcmdldFNlcnZpY2USPQoDQWRkEh8ucG9vbC52MS5BZGRCYWNrdXBUYXJnZXRSZXF1ZXN0GhUucG9vbC52MS5CYWNrdXBUYXJnZXQSTQoETGlzdBIhLnBvb2wudjEuTGlzdEJhY2t1cFRhcmdldHNSZXF1ZXN0GiIucG9vbC52MS5MaXN0QmFja3VwVGFyZ2V0c1Jlc3BvbnNlEj0KA1NldBIfLnBvb2wudjEuU2V0QmFja3VwVGFyZ2V0UmVxdWVzdBoVLnBvb2wudjEuQmFja3VwVGFyZ2V0EjgKBUNoZWNrEhgucG9vbC52MS5CYWNrdXBUYXJnZXRSZWYaFS5wb29sLnYxLkJhY2t1cFRhcmdldBI7CghUYWtlT3ZlchIYLnBvb2wudjEuQmFja3VwVGFyZ2V0UmVmGhUucG9vbC52MS5CYWNrdXBUYXJnZXQSOQoGUmVtb3ZlEhgucG9vbC52MS5CYWNrdXBUYXJnZXRSZWYaFS5wb29sLnYxLkJhY2t1cFRhcmdldDK9AgoRQmFja3VwUGxhblNlcnZpY2USOQoGQ3JlYXRlEhoucG9vbC52MS5CYWNrdXBQbGFuUmVxdWVzdBoTLnBvb2wudjEuQmFja3VwUGxhbhI2CgNTZXQSGi5wb29sLnYxLkJhY2t1cFBsYW5SZXF1ZXN0GhMucG9vbC52MS5CYWNrdXBQbGFuEkkKBExpc3QSHy5wb29sLnYxLkxpc3RCYWNrdXBQbGFuc1JlcXVlc3QaIC5wb29sLnYxLkxpc3RCYWNrdXBQbGFuc1Jlc3BvbnNlEjMKA1J1bhIWLnBvb2wudjEuQmFja3VwUGxhblJlZhoULnBvb2wudjEuQmFja3VwVGFza3MSNQoGRGVsZXRlEhYucG9vbC52MS5CYWNrdXBQbGFuUmVmGhMucG9vbC52MS5CYWNrdXBQbGFuMoUGCg1CYWNrdXBTZXJ2aWNlEi8KA1J1bhIZLnBvb2wudjEuUnVuQmFja3VwUmVxdWVzdBoNLnBvb2wudjEuVGFzaxJjChBMaXN0UmVwb3NpdG9yaWVzEiYucG9vbC52MS5MaXN0QmFja3VwUmVwb3NpdG9yaWVzUmVxdWVzdBonLnBvb2wudjEuTGlzdEJhY2t1cFJlcG9zaXRvcmllc1Jlc3BvbnNlEkEKBExpc3QSGy5wb29sLnYxLkxpc3RCYWNrdXBzUmVxdWVzdBocLnBvb2wudjEuTGlzdEJhY2t1cHNSZXNwb25zZRJUCg9MaXN0VW5wcm90ZWN0ZWQSHy5wb29sLnYxLkxpc3RVbnByb3RlY3RlZFJlcXVlc3QaIC5wb29sLnYxLkxpc3RVbnByb3RlY3RlZFJlc3BvbnNlEisKBFNob3cSEi5wb29sLnYxLkJhY2t1cFJlZhoPLnBvb2wudjEuQmFja3VwEkgKB1Jlc3RvcmUSHS5wb29sLnYxLlJlc3RvcmVCYWNrdXBSZXF1ZXN0Gh4ucG9vbC52MS5SZXN0b3JlQmFja3VwUmVzcG9uc2USKQoEVGVzdBISLnBvb2wudjEuQmFja3VwUmVmGg0ucG9vbC52MS5UYXNrEjEKA1BpbhIZLnBvb2wudjEuUGluQmFja3VwUmVxdWVzdBoPLnBvb2wudjEuQmFja3VwEjIKBkRlbGV0ZRISLnBvb2wudjEuQmFja3VwUmVmGhQucG9vbC52MS5CYWNrdXBUYXNrcxI9CgZWZXJpZnkSHS5wb29sLnYxLlZlcmlmeUJhY2t1cHNSZXF1ZXN0GhQucG9vbC52MS5CYWNrdXBUYXNrcxI7CgVQcnVuZRIcLnBvb2wudjEuUHJ1bmVCYWNrdXBzUmVxdWVzdBoULnBvb2wudjEuQmFja3VwVGFza3MSQAoFRmlsZXMSGy5wb29sLnYxLkJhY2t1cEZpbGVzUmVxdWVzdBoYLnBvb2wudjEuQmFja3VwRmlsZXNQYXJ0MAEyVgoSQmFja3VwQWdlbnRTZXJ2aWNlEkAKBENhbGwSGy5wb29sLnYxLkJhY2t1cEFnZW50UmVxdWVzdBoZLnBvb2wudjEuQmFja3VwQWdlbnRFdmVudDABYgZwcm90bzM", [file_pool_v1_common]);
 
 /**
  * @generated from message pool.v1.BackupTarget
@@ -288,6 +288,18 @@ export type SetBackupTargetRequest = Message<"pool.v1.SetBackupTargetRequest"> &
    * @generated from field: pool.v1.S3Credentials credentials = 4;
    */
   credentials?: S3Credentials | undefined;
+
+  /**
+   * A new location that has the files of this target. A URL needs `credentials`.
+   *
+   * @generated from field: string folder = 5;
+   */
+  folder: string;
+
+  /**
+   * @generated from field: string s3_url = 6;
+   */
+  s3Url: string;
 };
 
 /**
@@ -406,6 +418,25 @@ export type BackupPlanSpec = Message<"pool.v1.BackupPlanSpec"> & {
    * @generated from field: string selector = 14;
    */
   selector: string;
+
+  /**
+   * Whether `all` includes templates and the volumes without a VM. Set keeps this and the next two if they are absent.
+   *
+   * @generated from field: optional bool everything = 15;
+   */
+  everything?: boolean | undefined;
+
+  /**
+   * A second target to which the backups are copied, and the retention of the copies.
+   *
+   * @generated from field: optional string copy_target = 16;
+   */
+  copyTarget?: string | undefined;
+
+  /**
+   * @generated from field: pool.v1.BackupRetention copy_keep = 17;
+   */
+  copyKeep?: BackupRetention | undefined;
 };
 
 /**
@@ -686,7 +717,7 @@ export type BackupRepository = Message<"pool.v1.BackupRepository"> & {
   path: string;
 
   /**
-   * "vm", "volume" or "pool".
+   * "vm", "volume", "template" or "pool".
    *
    * @generated from field: string content = 3;
    */
@@ -742,6 +773,13 @@ export type BackupRepository = Message<"pool.v1.BackupRepository"> & {
    * @generated from field: string damage = 12;
    */
   damage: string;
+
+  /**
+   * Whether this pool has deleted the object.
+   *
+   * @generated from field: bool deleted = 13;
+   */
+  deleted: boolean;
 };
 
 /**
@@ -806,6 +844,93 @@ export const ListBackupRepositoriesResponseSchema: GenMessage<ListBackupReposito
   messageDesc(file_pool_v1_backup, 19);
 
 /**
+ * @generated from message pool.v1.UnprotectedObject
+ */
+export type UnprotectedObject = Message<"pool.v1.UnprotectedObject"> & {
+  /**
+   * "vm", "volume" or "template".
+   *
+   * @generated from field: string content = 1;
+   */
+  content: string;
+
+  /**
+   * @generated from field: string name = 2;
+   */
+  name: string;
+
+  /**
+   * Whether a recovered pool has none of its data.
+   *
+   * @generated from field: bool lost = 3;
+   */
+  lost: boolean;
+
+  /**
+   * Unix time of its newest backup; 0 if there is none.
+   *
+   * @generated from field: uint64 last_ms = 4;
+   */
+  lastMs: bigint;
+};
+
+/**
+ * Describes the message pool.v1.UnprotectedObject.
+ * Use `create(UnprotectedObjectSchema)` to create a new message.
+ */
+export const UnprotectedObjectSchema: GenMessage<UnprotectedObject> = /*@__PURE__*/
+  messageDesc(file_pool_v1_backup, 20);
+
+/**
+ * @generated from message pool.v1.ListUnprotectedRequest
+ */
+export type ListUnprotectedRequest = Message<"pool.v1.ListUnprotectedRequest"> & {
+  /**
+   * @generated from field: uint32 page_size = 14;
+   */
+  pageSize: number;
+
+  /**
+   * @generated from field: string page_token = 15;
+   */
+  pageToken: string;
+};
+
+/**
+ * Describes the message pool.v1.ListUnprotectedRequest.
+ * Use `create(ListUnprotectedRequestSchema)` to create a new message.
+ */
+export const ListUnprotectedRequestSchema: GenMessage<ListUnprotectedRequest> = /*@__PURE__*/
+  messageDesc(file_pool_v1_backup, 21);
+
+/**
+ * @generated from message pool.v1.ListUnprotectedResponse
+ */
+export type ListUnprotectedResponse = Message<"pool.v1.ListUnprotectedResponse"> & {
+  /**
+   * @generated from field: uint64 revision = 1;
+   */
+  revision: bigint;
+
+  /**
+   * @generated from field: repeated pool.v1.UnprotectedObject objects = 2;
+   */
+  objects: UnprotectedObject[];
+
+  /**
+   * @generated from field: string next_page_token = 15;
+   */
+  nextPageToken: string;
+};
+
+/**
+ * Describes the message pool.v1.ListUnprotectedResponse.
+ * Use `create(ListUnprotectedResponseSchema)` to create a new message.
+ */
+export const ListUnprotectedResponseSchema: GenMessage<ListUnprotectedResponse> = /*@__PURE__*/
+  messageDesc(file_pool_v1_backup, 22);
+
+/**
  * @generated from message pool.v1.Backup
  */
 export type Backup = Message<"pool.v1.Backup"> & {
@@ -827,7 +952,7 @@ export type Backup = Message<"pool.v1.Backup"> & {
   repository: string;
 
   /**
-   * "vm", "volume" or "pool", and its name at the time of the backup.
+   * "vm", "volume", "template" or "pool", and its name at the time of the backup.
    *
    * @generated from field: string content = 4;
    */
@@ -904,6 +1029,13 @@ export type Backup = Message<"pool.v1.Backup"> & {
    * @generated from field: repeated string networks = 16;
    */
   networks: string[];
+
+  /**
+   * Set if this is one disk in the backup of that VM. `repository` then ends with the disk's folder.
+   *
+   * @generated from field: string vm = 17;
+   */
+  vm: string;
 };
 
 /**
@@ -911,7 +1043,7 @@ export type Backup = Message<"pool.v1.Backup"> & {
  * Use `create(BackupSchema)` to create a new message.
  */
 export const BackupSchema: GenMessage<Backup> = /*@__PURE__*/
-  messageDesc(file_pool_v1_backup, 20);
+  messageDesc(file_pool_v1_backup, 23);
 
 /**
  * `folder` is the disk's folder in the restic snapshot, such as disk-0.
@@ -940,7 +1072,7 @@ export type BackupDisk = Message<"pool.v1.BackupDisk"> & {
  * Use `create(BackupDiskSchema)` to create a new message.
  */
 export const BackupDiskSchema: GenMessage<BackupDisk> = /*@__PURE__*/
-  messageDesc(file_pool_v1_backup, 21);
+  messageDesc(file_pool_v1_backup, 24);
 
 /**
  * @generated from message pool.v1.ListBackupsRequest
@@ -972,7 +1104,7 @@ export type ListBackupsRequest = Message<"pool.v1.ListBackupsRequest"> & {
  * Use `create(ListBackupsRequestSchema)` to create a new message.
  */
 export const ListBackupsRequestSchema: GenMessage<ListBackupsRequest> = /*@__PURE__*/
-  messageDesc(file_pool_v1_backup, 22);
+  messageDesc(file_pool_v1_backup, 25);
 
 /**
  * `problems` has a sentence for each repository or backup that could not be read.
@@ -1001,7 +1133,7 @@ export type ListBackupsResponse = Message<"pool.v1.ListBackupsResponse"> & {
  * Use `create(ListBackupsResponseSchema)` to create a new message.
  */
 export const ListBackupsResponseSchema: GenMessage<ListBackupsResponse> = /*@__PURE__*/
-  messageDesc(file_pool_v1_backup, 23);
+  messageDesc(file_pool_v1_backup, 26);
 
 /**
  * @generated from message pool.v1.BackupRef
@@ -1028,7 +1160,7 @@ export type BackupRef = Message<"pool.v1.BackupRef"> & {
  * Use `create(BackupRefSchema)` to create a new message.
  */
 export const BackupRefSchema: GenMessage<BackupRef> = /*@__PURE__*/
-  messageDesc(file_pool_v1_backup, 24);
+  messageDesc(file_pool_v1_backup, 27);
 
 /**
  * @generated from message pool.v1.PinBackupRequest
@@ -1060,7 +1192,7 @@ export type PinBackupRequest = Message<"pool.v1.PinBackupRequest"> & {
  * Use `create(PinBackupRequestSchema)` to create a new message.
  */
 export const PinBackupRequestSchema: GenMessage<PinBackupRequest> = /*@__PURE__*/
-  messageDesc(file_pool_v1_backup, 25);
+  messageDesc(file_pool_v1_backup, 28);
 
 /**
  * @generated from message pool.v1.RestoreBackupRequest
@@ -1096,7 +1228,7 @@ export type RestoreBackupRequest = Message<"pool.v1.RestoreBackupRequest"> & {
   disk: string;
 
   /**
-   * Renames the existing VM of that name and leaves it stopped. The restored VM takes over its addresses.
+   * Renames the existing VM or volume of that name, and leaves it stopped. The restored one takes its place.
    *
    * @generated from field: bool replace = 6;
    */
@@ -1113,6 +1245,20 @@ export type RestoreBackupRequest = Message<"pool.v1.RestoreBackupRequest"> & {
    * @generated from field: uint32 replicas = 8;
    */
   replicas: number;
+
+  /**
+   * Restores damaged data as zeros, and lists it in the task's notes.
+   *
+   * @generated from field: bool skip_damaged = 9;
+   */
+  skipDamaged: boolean;
+
+  /**
+   * Replaces and deletes an object of that name if a recovered pool has lost all its data.
+   *
+   * @generated from field: bool replace_lost = 10;
+   */
+  replaceLost: boolean;
 };
 
 /**
@@ -1120,7 +1266,7 @@ export type RestoreBackupRequest = Message<"pool.v1.RestoreBackupRequest"> & {
  * Use `create(RestoreBackupRequestSchema)` to create a new message.
  */
 export const RestoreBackupRequestSchema: GenMessage<RestoreBackupRequest> = /*@__PURE__*/
-  messageDesc(file_pool_v1_backup, 26);
+  messageDesc(file_pool_v1_backup, 29);
 
 /**
  * `notes` has a sentence for each setting that the restore changes.
@@ -1149,7 +1295,7 @@ export type RestoreBackupResponse = Message<"pool.v1.RestoreBackupResponse"> & {
  * Use `create(RestoreBackupResponseSchema)` to create a new message.
  */
 export const RestoreBackupResponseSchema: GenMessage<RestoreBackupResponse> = /*@__PURE__*/
-  messageDesc(file_pool_v1_backup, 27);
+  messageDesc(file_pool_v1_backup, 30);
 
 /**
  * An empty source selects all repositories. `all` reads all data instead of the next thirtieth.
@@ -1183,7 +1329,7 @@ export type VerifyBackupsRequest = Message<"pool.v1.VerifyBackupsRequest"> & {
  * Use `create(VerifyBackupsRequestSchema)` to create a new message.
  */
 export const VerifyBackupsRequestSchema: GenMessage<VerifyBackupsRequest> = /*@__PURE__*/
-  messageDesc(file_pool_v1_backup, 28);
+  messageDesc(file_pool_v1_backup, 31);
 
 /**
  * @generated from message pool.v1.PruneBackupsRequest
@@ -1210,7 +1356,7 @@ export type PruneBackupsRequest = Message<"pool.v1.PruneBackupsRequest"> & {
  * Use `create(PruneBackupsRequestSchema)` to create a new message.
  */
 export const PruneBackupsRequestSchema: GenMessage<PruneBackupsRequest> = /*@__PURE__*/
-  messageDesc(file_pool_v1_backup, 29);
+  messageDesc(file_pool_v1_backup, 32);
 
 /**
  * @generated from message pool.v1.BackupFilesRequest
@@ -1253,7 +1399,7 @@ export type BackupFilesRequest = Message<"pool.v1.BackupFilesRequest"> & {
  * Use `create(BackupFilesRequestSchema)` to create a new message.
  */
 export const BackupFilesRequestSchema: GenMessage<BackupFilesRequest> = /*@__PURE__*/
-  messageDesc(file_pool_v1_backup, 30);
+  messageDesc(file_pool_v1_backup, 33);
 
 /**
  * Each message has an entry, the next bytes of the last entry, or the end, without which the response is incomplete.
@@ -1282,7 +1428,7 @@ export type BackupFilesPart = Message<"pool.v1.BackupFilesPart"> & {
  * Use `create(BackupFilesPartSchema)` to create a new message.
  */
 export const BackupFilesPartSchema: GenMessage<BackupFilesPart> = /*@__PURE__*/
-  messageDesc(file_pool_v1_backup, 31);
+  messageDesc(file_pool_v1_backup, 34);
 
 /**
  * @generated from message pool.v1.BackupFile
@@ -1334,7 +1480,7 @@ export type BackupFile = Message<"pool.v1.BackupFile"> & {
  * Use `create(BackupFileSchema)` to create a new message.
  */
 export const BackupFileSchema: GenMessage<BackupFile> = /*@__PURE__*/
-  messageDesc(file_pool_v1_backup, 32);
+  messageDesc(file_pool_v1_backup, 35);
 
 /**
  * @generated from message pool.v1.BackupAgentRequest
@@ -1356,7 +1502,7 @@ export type BackupAgentRequest = Message<"pool.v1.BackupAgentRequest"> & {
  * Use `create(BackupAgentRequestSchema)` to create a new message.
  */
 export const BackupAgentRequestSchema: GenMessage<BackupAgentRequest> = /*@__PURE__*/
-  messageDesc(file_pool_v1_backup, 33);
+  messageDesc(file_pool_v1_backup, 36);
 
 /**
  * @generated from message pool.v1.BackupAgentEvent
@@ -1378,7 +1524,7 @@ export type BackupAgentEvent = Message<"pool.v1.BackupAgentEvent"> & {
  * Use `create(BackupAgentEventSchema)` to create a new message.
  */
 export const BackupAgentEventSchema: GenMessage<BackupAgentEvent> = /*@__PURE__*/
-  messageDesc(file_pool_v1_backup, 34);
+  messageDesc(file_pool_v1_backup, 37);
 
 /**
  * Backup targets: folders and S3 buckets that hold restic repositories.
@@ -1503,7 +1649,7 @@ export const BackupPlanService: GenService<{
 /**
  * Backups and restores.
  *
- * A SOURCE is the name of a VM or volume, which may have been deleted; `vm/NAME` or `volume/NAME` if both exist; `pool/`
+ * A SOURCE is the name of a VM, volume or template, which may have been deleted; `vm/NAME` and so on if several exist; `pool/`
  * for the pool state; or a repository's path. A BACKUP is SOURCE@latest, SOURCE@ID with at least 8 digits, or
  * SOURCE@2026-12-24[T02:00[:00]] for the newest backup of that day, minute or second in UTC. An empty `target` means
  * all targets, or for `Run` the only one.
@@ -1538,6 +1684,16 @@ export const BackupService: GenService<{
     methodKind: "unary";
     input: typeof ListBackupsRequestSchema;
     output: typeof ListBackupsResponseSchema;
+  },
+  /**
+   * Lists the VMs, templates and volumes without a VM that no active plan backs up, or whose data is lost.
+   *
+   * @generated from rpc pool.v1.BackupService.ListUnprotected
+   */
+  listUnprotected: {
+    methodKind: "unary";
+    input: typeof ListUnprotectedRequestSchema;
+    output: typeof ListUnprotectedResponseSchema;
   },
   /**
    * @generated from rpc pool.v1.BackupService.Show

@@ -81,7 +81,8 @@ export const ErrorDetailSchema: GenMessage<ErrorDetail> = /*@__PURE__*/
  */
 export type Task = Message<"pool.v1.Task"> & {
   /**
-   * Explanations of the machine that the pool chose. Set only by the calls that import a template.
+   * The ways in which the result differs from what the caller may expect. The calls that import a template explain
+   * the machine that the pool chose.
    *
    * @generated from field: repeated string notes = 80;
    */

@@ -12,7 +12,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file pool/v1/metadata.proto.
  */
 export const file_pool_v1_metadata: GenFile = /*@__PURE__*/
-  fileDesc("ChZwb29sL3YxL21ldGFkYXRhLnByb3RvEgdwb29sLnYxIsUCChJTZXRNZXRhZGF0YVJlcXVlc3QSIgoEbWV0YRgBIAEoCzIULnBvb2wudjEuUmVxdWVzdE1ldGESDAoCdm0YAiABKAlIABIQCgZ2b2x1bWUYAyABKAlIABISCgh0ZW1wbGF0ZRgEIAEoCUgAEjcKBmxhYmVscxgFIAMoCzInLnBvb2wudjEuU2V0TWV0YWRhdGFSZXF1ZXN0LkxhYmVsc0VudHJ5EhUKDXJlbW92ZV9sYWJlbHMYBiADKAkSGAoLZGVzY3JpcHRpb24YByABKAlIAYgBARIWCglwcm90ZWN0ZWQYCCABKAhIAogBARotCgtMYWJlbHNFbnRyeRILCgNrZXkYASABKAkSDQoFdmFsdWUYAiABKAk6AjgBQggKBm9iamVjdEIOCgxfZGVzY3JpcHRpb25CDAoKX3Byb3RlY3RlZDJICg9NZXRhZGF0YVNlcnZpY2USNQoDU2V0EhsucG9vbC52MS5TZXRNZXRhZGF0YVJlcXVlc3QaES5wb29sLnYxLk1ldGFkYXRhYgZwcm90bzM", [file_pool_v1_common]);
+  fileDesc("ChZwb29sL3YxL21ldGFkYXRhLnByb3RvEgdwb29sLnYxIsUCChJTZXRNZXRhZGF0YVJlcXVlc3QSIgoEbWV0YRgBIAEoCzIULnBvb2wudjEuUmVxdWVzdE1ldGESDAoCdm0YAiABKAlIABIQCgZ2b2x1bWUYAyABKAlIABISCgh0ZW1wbGF0ZRgEIAEoCUgAEjcKBmxhYmVscxgFIAMoCzInLnBvb2wudjEuU2V0TWV0YWRhdGFSZXF1ZXN0LkxhYmVsc0VudHJ5EhUKDXJlbW92ZV9sYWJlbHMYBiADKAkSGAoLZGVzY3JpcHRpb24YByABKAlIAYgBARIWCglwcm90ZWN0ZWQYCCABKAhIAogBARotCgtMYWJlbHNFbnRyeRILCgNrZXkYASABKAkSDQoFdmFsdWUYAiABKAk6AjgBQggKBm9iamVjdEIOCgxfZGVzY3JpcHRpb25CDAoKX3Byb3RlY3RlZCIpCghBcHBseVNldBIMCgRuYW1lGAEgASgJEg8KB29iamVjdHMYAiADKAkiLAoJQXBwbHlTZXRzEh8KBHNldHMYASADKAsyES5wb29sLnYxLkFwcGx5U2V0IhEKD1Nob3dTZXRzUmVxdWVzdCJhChBVcGRhdGVTZXRSZXF1ZXN0EiIKBG1ldGEYASABKAsyFC5wb29sLnYxLlJlcXVlc3RNZXRhEgwKBG5hbWUYAiABKAkSCwoDYWRkGAMgAygJEg4KBnJlbW92ZRgEIAMoCTK9AQoPTWV0YWRhdGFTZXJ2aWNlEjUKA1NldBIbLnBvb2wudjEuU2V0TWV0YWRhdGFSZXF1ZXN0GhEucG9vbC52MS5NZXRhZGF0YRI4CghTaG93U2V0cxIYLnBvb2wudjEuU2hvd1NldHNSZXF1ZXN0GhIucG9vbC52MS5BcHBseVNldHMSOQoJVXBkYXRlU2V0EhkucG9vbC52MS5VcGRhdGVTZXRSZXF1ZXN0GhEucG9vbC52MS5BcHBseVNldGIGcHJvdG8z", [file_pool_v1_common]);
 
 /**
  * Labels that are not named, and absent fields, stay unchanged.
@@ -77,6 +77,92 @@ export const SetMetadataRequestSchema: GenMessage<SetMetadataRequest> = /*@__PUR
   messageDesc(file_pool_v1_metadata, 0);
 
 /**
+ * An object is written as its kind and name, such as "vm web" or "backup plan nightly".
+ *
+ * @generated from message pool.v1.ApplySet
+ */
+export type ApplySet = Message<"pool.v1.ApplySet"> & {
+  /**
+   * @generated from field: string name = 1;
+   */
+  name: string;
+
+  /**
+   * @generated from field: repeated string objects = 2;
+   */
+  objects: string[];
+};
+
+/**
+ * Describes the message pool.v1.ApplySet.
+ * Use `create(ApplySetSchema)` to create a new message.
+ */
+export const ApplySetSchema: GenMessage<ApplySet> = /*@__PURE__*/
+  messageDesc(file_pool_v1_metadata, 1);
+
+/**
+ * @generated from message pool.v1.ApplySets
+ */
+export type ApplySets = Message<"pool.v1.ApplySets"> & {
+  /**
+   * @generated from field: repeated pool.v1.ApplySet sets = 1;
+   */
+  sets: ApplySet[];
+};
+
+/**
+ * Describes the message pool.v1.ApplySets.
+ * Use `create(ApplySetsSchema)` to create a new message.
+ */
+export const ApplySetsSchema: GenMessage<ApplySets> = /*@__PURE__*/
+  messageDesc(file_pool_v1_metadata, 2);
+
+/**
+ * @generated from message pool.v1.ShowSetsRequest
+ */
+export type ShowSetsRequest = Message<"pool.v1.ShowSetsRequest"> & {
+};
+
+/**
+ * Describes the message pool.v1.ShowSetsRequest.
+ * Use `create(ShowSetsRequestSchema)` to create a new message.
+ */
+export const ShowSetsRequestSchema: GenMessage<ShowSetsRequest> = /*@__PURE__*/
+  messageDesc(file_pool_v1_metadata, 3);
+
+/**
+ * @generated from message pool.v1.UpdateSetRequest
+ */
+export type UpdateSetRequest = Message<"pool.v1.UpdateSetRequest"> & {
+  /**
+   * @generated from field: pool.v1.RequestMeta meta = 1;
+   */
+  meta?: RequestMeta | undefined;
+
+  /**
+   * @generated from field: string name = 2;
+   */
+  name: string;
+
+  /**
+   * @generated from field: repeated string add = 3;
+   */
+  add: string[];
+
+  /**
+   * @generated from field: repeated string remove = 4;
+   */
+  remove: string[];
+};
+
+/**
+ * Describes the message pool.v1.UpdateSetRequest.
+ * Use `create(UpdateSetRequestSchema)` to create a new message.
+ */
+export const UpdateSetRequestSchema: GenMessage<UpdateSetRequest> = /*@__PURE__*/
+  messageDesc(file_pool_v1_metadata, 4);
+
+/**
  * Labels, descriptions and deletion protection.
  *
  * A selector is a comma-separated list of terms that must all hold: KEY=VALUE, KEY!=VALUE, KEY (the label exists), !KEY,
@@ -94,6 +180,26 @@ export const MetadataService: GenService<{
     methodKind: "unary";
     input: typeof SetMetadataRequestSchema;
     output: typeof MetadataSchema;
+  },
+  /**
+   * Returns the objects that named sets of `poolctl apply` files own.
+   *
+   * @generated from rpc pool.v1.MetadataService.ShowSets
+   */
+  showSets: {
+    methodKind: "unary";
+    input: typeof ShowSetsRequestSchema;
+    output: typeof ApplySetsSchema;
+  },
+  /**
+   * Changes the objects of a set, and returns the result. Objects that don't exist are ignored.
+   *
+   * @generated from rpc pool.v1.MetadataService.UpdateSet
+   */
+  updateSet: {
+    methodKind: "unary";
+    input: typeof UpdateSetRequestSchema;
+    output: typeof ApplySetSchema;
   },
 }> = /*@__PURE__*/
   serviceDesc(file_pool_v1_metadata, 0);
