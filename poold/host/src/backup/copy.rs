@@ -9,7 +9,7 @@ use super::{
     source::{Content, Source, add_pieces},
 };
 use crate::retention;
-use backup_protocol::{BackupId, Description, Listed, NewBackup, PartPieces, Reply, Request};
+use backup_protocol::{BackupId, Description, Listed, NewBackup, PartPieces, Reply};
 use pool_state::{
     command::BackupCommand,
     state::{BackupPlan, RepositoryKey},
@@ -123,7 +123,6 @@ impl Job<'_> {
             .map(|part| Source { part: part.clone(), content: Content::Backup(reader.clone()) })
             .collect();
         let description = Description { sequence: sequence(&description, &listing.backups), ..description };
-        self.report_volumes(&listing, Some(&description)).await?;
         let backup = Box::new(NewBackup {
             description,
             settings,
@@ -132,10 +131,7 @@ impl Job<'_> {
             read_all: false,
             trusts_packs: true,
         });
-        match self.call(Request::Save { repository: self.repository(), backup }, &sources).await? {
-            Reply::Saved(saved) => Ok(saved.stored_bytes),
-            _ => Err(unexpected_reply()),
-        }
+        Ok(self.store(backup, &sources, &listing).await?.stored_bytes)
     }
 }
 

@@ -65,7 +65,6 @@ impl Job<'_> {
             parts: sources.iter().map(|source| source.part.clone()).collect(),
         };
         let settings = serde_json::to_value(settings).map_err(|error| Status::internal(error.to_string()))?;
-        self.report_volumes(&listing, Some(&description)).await?;
         let backup = Box::new(NewBackup {
             description,
             settings,
@@ -74,8 +73,20 @@ impl Job<'_> {
             read_all,
             trusts_packs: self.record.trusts_target,
         });
-        match self.call(Request::Save { repository: self.repository(), backup }, &sources).await? {
-            Reply::Saved(saved) => self.finish(saved).await,
+        let saved = self.store(backup, &sources, &listing).await?;
+        self.finish(saved).await
+    }
+
+    /// Adds a backup to the repository. Its volumes enter the pool's index first, so that no lookup can miss it.
+    pub(super) async fn store(
+        &mut self,
+        backup: Box<NewBackup>,
+        sources: &[Source],
+        listing: &Listing,
+    ) -> Result<Saved, Status> {
+        self.report_volumes(listing, Some(&backup.description)).await?;
+        match self.call(Request::Save { repository: self.repository(), backup }, sources).await? {
+            Reply::Saved(saved) => Ok(saved),
             _ => Err(unexpected_reply()),
         }
     }
