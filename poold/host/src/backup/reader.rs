@@ -22,7 +22,7 @@ pub(super) struct BackupReader {
     patience: Duration,
     /// The process that serves `request`.
     process: Option<Process>,
-    /// What remains to be done.
+    /// The current request, without the pieces that have been read.
     request: Request,
     /// The start and end of each damaged range that has been skipped in the current part.
     pub(super) lost: BTreeMap<u64, u64>,

@@ -157,7 +157,7 @@ pub struct PlanSettings {
     pub copy: Option<PlanCopy>,
 }
 
-/// What a restore reports from feature level 7 on.
+/// The fields that feature level 7 adds to a restore's report.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RestoreDetails {
     pub volumes: Vec<(VolumeId, VolumeIdentity)>,
@@ -169,7 +169,7 @@ pub struct RestoreDetails {
     pub notes: Vec<String>,
 }
 
-/// What a backup records of a template's version besides its disks and settings. This is a stored format.
+/// The metadata of a template version in a backup. This is a stored format.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SavedTemplate {
     pub number: u32,

@@ -117,7 +117,7 @@ pub struct Replacement {
     pub volumes: Vec<(VolumeId, VolumeIdentity)>,
 }
 
-/// What a backup records of a volume besides its data. This is a stored format.
+/// The identity and metadata of a volume in a backup. This is a stored format.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VolumeIdentity {
     pub name: String,
