@@ -27,6 +27,7 @@ pub struct Index {
     unsettled: OrdSet<VolumeId>,
     by_scrub: OrdSet<(u64, VolumeId)>,
     by_end: OrdSet<(u64, SnapshotId)>,
+    trash: OrdSet<VolumeId>,
 }
 
 /// The pool state's tables as of the last update of its indexes.
@@ -59,6 +60,7 @@ impl Index {
             && self.unsettled == other.unsettled
             && self.by_scrub == other.by_scrub
             && self.by_end == other.by_end
+            && self.trash == other.trash
     }
 
     /// Returns the ids of all running tasks.
@@ -86,6 +88,11 @@ impl Index {
     /// Returns (start time of the current scrub interval, volume) pairs, least recently scrubbed volume first.
     pub(crate) fn by_scrub(&self) -> impl Iterator<Item = (u64, VolumeId)> {
         self.by_scrub.iter().copied()
+    }
+
+    /// Returns the volumes in the trash.
+    pub(crate) fn trash(&self) -> impl Iterator<Item = VolumeId> {
+        self.trash.iter().copied()
     }
 
     /// Returns the snapshots that expire, with their expiry time, earliest first.
@@ -243,6 +250,7 @@ impl Index {
         let volumes = std::mem::replace(&mut self.seen.volumes, state.volumes.clone());
         volumes.changes(&state.volumes, |id, old, new| {
             changed.insert(*id);
+            set(&mut self.trash, *id, new.is_some_and(|it| it.trashed.is_some()).into());
             let replicas = |volume: Option<&Volume>| volume.map(|it| it.replicas.clone()).unwrap_or_default();
             let (from, to) = (replicas(old), replicas(new));
             if from != to {

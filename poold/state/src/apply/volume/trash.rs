@@ -35,8 +35,11 @@ impl PoolState {
         let fills_disk = |volume: &Volume| {
             volume.replicas.iter().filter_map(|id| self.store(*id)).any(|it| it.is_up() && !it.has_space())
         };
-        let trash =
-            self.volumes.values().filter_map(|volume| Some((volume.trashed.as_ref()?.until_ms, volume)));
+        let trash = self
+            .index
+            .trash()
+            .filter_map(|id| self.volumes.get(&id))
+            .filter_map(|volume| Some((volume.trashed.as_ref()?.until_ms, volume)));
         let due = trash.filter(|(until_ms, volume)| {
             *until_ms <= now_ms || is_crowded || has_paused && fills_disk(volume)
         });
