@@ -7,6 +7,7 @@ pub mod agent;
 pub mod backup;
 pub mod certificates;
 pub mod container;
+mod descriptors;
 pub mod diagnostics;
 pub mod host;
 pub mod live;

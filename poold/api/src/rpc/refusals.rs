@@ -15,6 +15,7 @@
 //! are not recorded below the feature level that introduced them.
 
 use crate::access::{Access, access_of};
+use crate::descriptors::API;
 use futures::future::{BoxFuture, Either};
 use pool_state::features::Feature;
 use pool_state::state::Role;
@@ -25,7 +26,7 @@ use poold_core::calls::{BufferedRequest, descriptors, methods, take_ready};
 use poold_core::consensus::{Consensus, ProposeError, ProposeMeta};
 use poold_core::status;
 use prost::Message as _;
-use prost_reflect::{DescriptorPool, DynamicMessage};
+use prost_reflect::DynamicMessage;
 use proto::limits::GRPC_MESSAGE_BYTES_MAX;
 use proto::v1::RequestMeta;
 use std::collections::BTreeSet;
@@ -96,8 +97,6 @@ fn bind_request_id(
     state: &PoolState,
     asker: &Principal,
 ) -> Result<(), Status> {
-    static API: LazyLock<DescriptorPool> =
-        LazyLock::new(|| DescriptorPool::decode(proto::DESCRIPTORS).expect("the descriptors are our own"));
     let Some(id) = request_id(request.content()) else { return Ok(()) };
     // The first attempt may have come before the feature level rose.
     if !state.has_feature(Feature::BoundRequests) || state.requests.is_unbound(&id) {

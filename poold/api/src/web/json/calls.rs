@@ -1,8 +1,8 @@
 //! The calls of the JSON API: all methods of the descriptors that the access table does not reserve for hosts.
 
 use crate::access::{Access, access_of};
-use poold_core::calls::descriptors;
-use prost_reflect::{DescriptorPool, MethodDescriptor};
+use crate::descriptors::API;
+use prost_reflect::MethodDescriptor;
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
 use tonic::codegen::http::Uri;
@@ -39,12 +39,8 @@ pub fn all() -> &'static BTreeMap<String, Call> {
 }
 
 fn load() -> BTreeMap<String, Call> {
-    let mut set = descriptors();
-    // Source locations would take most of the memory.
-    set.file.iter_mut().for_each(|file| file.source_code_info = None);
-    let pool = DescriptorPool::from_file_descriptor_set(set).expect("the descriptors are our own");
     let mut calls = BTreeMap::new();
-    for service in pool.services() {
+    for service in API.services() {
         for method in service.methods() {
             let grpc_path = format!("/{}/{}", service.full_name(), method.name());
             let Some(access) = access_of(&grpc_path).filter(|access| *access != Access::Host) else {
