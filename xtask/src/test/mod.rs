@@ -126,7 +126,7 @@ static STEPS: &[Step] = &[
     Step::new("dependencies", "licences and sources of the libraries", dependencies)
         .tools(&["cargo-deny"])
         .full(),
-    Step::new("models", "model checking of the lease and in-sync rules", || {
+    Step::new("models", "model checking of the lease, in-sync and switchover rules", || {
         build::run(&mut Command::new(workspace_dir().join("tests/models/check")))
     })
     .tools(&["spin"])
