@@ -82,8 +82,9 @@ impl PageBitmap {
 
     /// Adds every guest page to the set.
     pub fn fill(&mut self) {
-        let all = vec![u64::MAX; self.words.len()];
-        self.merge(0, &all);
+        self.words.fill(u64::MAX);
+        // Clears the bits past the last page.
+        self.merge(0, &[]);
     }
 
     /// Returns the number of pages in the set.

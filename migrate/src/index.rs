@@ -50,7 +50,7 @@ pub fn encode(kept: &RetainedPages, reader: WireVersion) -> Option<Vec<u8>> {
     let hashes = &kept.hashes;
     let version = match reader {
         WireVersion::V4 => VERSIONS[0],
-        WireVersion::V5 | WireVersion::V6 => VERSIONS[1],
+        WireVersion::V5 | WireVersion::V6 | WireVersion::V7 => VERSIONS[1],
     };
     let mut out = Vec::new();
     out.extend_from_slice(MAGIC);

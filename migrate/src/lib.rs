@@ -8,7 +8,7 @@
 //!
 //! - [`machine`]: the traits that a VM implements on the source and on the target. [`stream`]: the alternative for a
 //!   hypervisor that copies its own memory.
-//! - [`source`], [`target`]: the state machines, with their diagrams.
+//! - [`source`], [`target`]: the state machines, with their diagrams. [`handover`]: their usual switchover.
 //! - [`wire`]: the wire format of streams, batches and messages.
 //! - [`encode`], [`apply`], [`held`], `unsent`, [`codec`], [`compression`], [`rate`], [`bitmap`]: the page data path;
 //!   [`index`]: the memory image that a host retains for a return migration.
@@ -27,6 +27,7 @@ pub mod codec;
 pub mod compression;
 pub mod converge;
 pub mod encode;
+pub mod handover;
 pub mod held;
 pub mod index;
 pub mod machine;
@@ -35,6 +36,7 @@ pub mod proof;
 pub mod rate;
 mod shell;
 pub mod source;
+mod sparse;
 pub mod stats;
 pub mod stream;
 pub mod target;
@@ -45,6 +47,7 @@ pub mod wire;
 
 pub use bitmap::PageBitmap;
 pub use converge::{DOWNTIME_LIMIT_DEFAULT, Policy, PolicyError};
+pub use handover::{ClosedVolumes, Handover, PauseMode};
 pub use machine::{
     FaultSink, PAGE_BYTES, PageSupply, PausedVm, SourceVm, TargetVm, TrackedSince, VcpuActivity, VmError,
 };

@@ -5,7 +5,7 @@
 //!
 //! The implementor must report as dirty every page that the host drops (balloon, discard), because the kernel does not.
 
-use crate::{bitmap::PageBitmap, wire::WireVersion};
+use crate::{bitmap::PageBitmap, handover::PauseMode, wire::WireVersion};
 use bytes::Bytes;
 use std::{future::Future, ops::Range, time::Duration};
 use types::{MemoryPages, MigrationId, PageIndex, Sequence, VolumeId};
@@ -126,11 +126,11 @@ pub trait SourceVm: Send + Sync + 'static {
         Vec::new()
     }
 
-    /// Stops the vCPUs and drains the devices. Afterwards nothing writes to guest memory or to a volume.
+    /// Stops the vCPUs and drains the devices. Afterwards nothing writes to guest memory or submits a disk request.
     ///
     /// # Errors
     /// A vCPU or a device did not stop. The VM must be left in a state from which `resume` works.
-    fn pause_and_drain(&self) -> impl Future<Output = Result<PausedVm, VmError>> + Send;
+    fn pause_and_drain(&self, mode: PauseMode) -> impl Future<Output = Result<PausedVm, VmError>> + Send;
 
     /// Serialises the complete vCPU and device state in the format of the negotiated `version`, at most
     /// [`crate::wire::STATE_BYTES_MAX`] bytes. Called after `pause_and_drain` and before the last `fetch_dirty`,

@@ -6,7 +6,10 @@
 //! The state machines, the convergence policy and the commit are the same as for [`crate::machine`]. Post-copy, memory
 //! verification and retained memory need access to pages, and are therefore unavailable.
 
-use crate::machine::{PausedVm, VmError};
+use crate::{
+    handover::PauseMode,
+    machine::{PausedVm, VmError},
+};
 use std::{os::unix::net::UnixStream, time::Duration};
 use types::MemoryPages;
 
@@ -57,6 +60,14 @@ pub trait StreamSource: Send + Sync + 'static {
     /// The VM can't migrate now.
     fn layout(&self) -> Result<Vec<u8>, VmError>;
 
+    /// Lets the VM prepare for a short pause. Called before `start`, and repeatedly during pre-copy.
+    ///
+    /// # Errors
+    /// The preparation can't begin.
+    fn expect_pause(&self, _pages_remaining: u64) -> Result<(), VmError> {
+        Ok(())
+    }
+
     /// Starts pre-copy and returns the socket that yields the stream.
     ///
     /// # Errors
@@ -75,11 +86,11 @@ pub trait StreamSource: Send + Sync + 'static {
     /// The hypervisor rejects the limits.
     fn set_limits(&self, limits: StreamLimits) -> Result<(), VmError>;
 
-    /// Pauses the VM even if pre-copy has not converged, completes the stream and drains the volumes.
+    /// Pauses the VM even if pre-copy has not converged, and completes the stream.
     ///
     /// # Errors
     /// A step failed or was interrupted. `resume` must still work.
-    fn finish(&self) -> Result<FinishedStream, VmError>;
+    fn finish(&self, mode: PauseMode) -> Result<FinishedStream, VmError>;
 
     /// Serialises the state that lives outside the hypervisor. Called after `finish`.
     fn save_state(&self) -> Vec<u8>;

@@ -23,11 +23,13 @@ pub enum WireVersion {
     V5,
     /// Pages may be compressed with zstd, and a hypervisor's own stream may replace them.
     V6,
+    /// The source may hand the guest over before the commit.
+    V7,
 }
 
 impl WireVersion {
     /// All supported versions of the migration protocol, newest first.
-    pub const ALL: [Self; 3] = [Self::V6, Self::V5, Self::V4];
+    pub const ALL: [Self; 4] = [Self::V7, Self::V6, Self::V5, Self::V4];
 
     /// The newest supported version of the migration protocol.
     pub const NEWEST: Self = Self::ALL[0];
@@ -39,6 +41,7 @@ impl WireVersion {
             Self::V4 => 4,
             Self::V5 => 5,
             Self::V6 => 6,
+            Self::V7 => 7,
         }
     }
 
@@ -55,6 +58,7 @@ impl WireVersion {
             Self::V4 => b"pool-migrate/1",
             Self::V5 => b"pool-migrate/5",
             Self::V6 => b"pool-migrate/6",
+            Self::V7 => b"pool-migrate/7",
         }
     }
 }

@@ -320,7 +320,6 @@ fn migration() -> v1::Migration {
         target: "h2".into(),
         outcome: "done".into(),
         phase: "done".into(),
-        error: String::new(),
         policy: "default".into(),
         memory_bytes: 512 << 20,
         task: 20,
@@ -364,9 +363,9 @@ fn migration() -> v1::Migration {
             huge_pages: true,
         }),
         revision: 30,
-        waits_for: String::new(),
         started_ms: 4,
         ended_ms: 5,
+        ..v1::Migration::default()
     }
 }
 
@@ -390,7 +389,7 @@ fn a_migration_is_one_flat_record() {
     assert_eq!(
         shape(&migration()),
         json!({"id": "mig-21", "vm": "a", "source": "h1", "target": "h2", "outcome": "done", "phase": "done",
-            "started_ms": 4, "ended_ms": 5, "waits_for": "", "error": "", "policy": "default", "task": "task-20", "total_ms": 900.5, "blackout_ms": 12.5,
+            "started_ms": 4, "ended_ms": 5, "handed_over": false, "waits_for": "", "error": "", "policy": "default", "task": "task-20", "total_ms": 900.5, "blackout_ms": 12.5,
             "blackout_parts": {"pause": 1.0, "drain": 2.0, "last_pages": 3.0, "state": 0.5, "proof": 1.5,
                 "commit": 2.5, "activate": 1.25, "resume": 0.75},
             "rounds": 2, "bytes_sent": 1 << 20, "pages": pages, "memory_bytes": 512 << 20, "memory_proved": true,

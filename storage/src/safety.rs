@@ -103,6 +103,8 @@ pub enum Rule {
     RangeFollowsMerge,
     /// Garbage collection starts before a disk runs out of space, and speeds up until it frees what the writes take.
     CollectionKeepsPace,
+    /// An owner passes its epoch on only when it has no write or proposal in flight.
+    HandoverAwaitsRest,
     /// A divergent tail is also voided in the layer into which the top layer is being merged.
     MergedWritesAreCut,
     /// A replica records the progress of a resync only if it has the live writes that were sent before.
@@ -163,7 +165,8 @@ impl Rule {
 #[cfg(test)]
 impl Rule {
     /// All rules that prevent data loss.
-    pub const ALL: [Self; 31] = [
+    pub const ALL: [Self; 32] = [
+        Self::HandoverAwaitsRest,
         Self::PromiseIsDurable,
         Self::EpochIsChecked,
         Self::SessionIsChecked,

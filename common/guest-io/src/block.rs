@@ -14,6 +14,9 @@ pub enum BlockError {
     /// The backend is out of space.
     #[error("no space left")]
     NoSpace,
+    /// The request may or may not have taken effect, and must be submitted again. The guest sees no error.
+    #[error("the request was interrupted")]
+    Interrupted,
     /// The backend failed with an I/O error.
     #[error("{cause}")]
     Io { cause: String },
@@ -62,4 +65,7 @@ pub trait BlockBackend: Send + Sync + 'static {
     /// Zeroes a range, and may deallocate it. If the guest wants the range to stay allocated, the device writes zeros
     /// with `write` instead.
     fn write_zeroes(&self, offset: u64, len: u64, done: BlockCompletion<()>);
+
+    /// Ends the requests in flight with [`BlockError::Interrupted`], if possible. Their effects precede all later requests.
+    fn interrupt(&self) {}
 }

@@ -144,6 +144,10 @@ pub enum Feature {
     ReplicaMoves,
     /// Restored objects keep their identity, and plans cover templates and copy to a second target.
     CompleteRestores,
+    /// A migration hands its guest over in memory, and commits afterwards.
+    Handover,
+    /// The time limit for copying a VM's memory grows with its size.
+    ScaledCopyTimeout,
     /// Pruned volumes go to a trash, and named sets of files own their objects.
     SafePruning,
     /// A request ID belongs to one user and one content, and a NIC gets the address that a request names.
@@ -227,6 +231,8 @@ impl Feature {
             | Self::StoreJournals
             | Self::ReplicaMoves
             | Self::CompleteRestores
+            | Self::Handover
+            | Self::ScaledCopyTimeout
             | Self::SafePruning
             | Self::BoundRequests
             | Self::TeamHandOver

@@ -9,6 +9,7 @@
 
 mod error;
 mod references;
+mod rounds;
 
 pub use error::ApplyError;
 
@@ -37,7 +38,7 @@ struct StreamProgress {
 #[derive(Debug)]
 pub struct PageApplier {
     /// For each page, the migration round that delivered its current content; 0 if none has arrived.
-    rounds: Vec<u32>,
+    rounds: rounds::PageRounds,
     /// Pages that hold data, as opposed to zero pages.
     written: PageBitmap,
     hashes: Option<PageHashes>,
@@ -78,7 +79,7 @@ impl PageApplier {
     #[must_use]
     pub fn new(page_count: u64, streams: u8, hashes: KeepHashes) -> Self {
         Self {
-            rounds: vec![0; usize::try_from(page_count).expect("guest memory fits in memory")],
+            rounds: rounds::PageRounds::new(page_count),
             written: PageBitmap::new(page_count),
             hashes: match hashes {
                 KeepHashes::Of(sample) => Some(PageHashes::sampled(page_count, sample)),
@@ -316,7 +317,7 @@ impl PageApplier {
         base: Round,
         block: &[u8],
     ) -> Result<(), ApplyError> {
-        let held = Round(self.rounds[page.0 as usize]);
+        let held = Round(self.rounds.get(page.0));
         if held > round {
             return Ok(());
         }
@@ -341,7 +342,7 @@ impl PageApplier {
         source: PageIndex,
         hash: MemoryHash,
     ) -> Result<(), ApplyError> {
-        if self.rounds[page.0 as usize] > round.0 {
+        if self.rounds.get(page.0) > round.0 {
             return Ok(());
         }
         let is_written = self.written.contains(source);
@@ -360,7 +361,7 @@ impl PageApplier {
     /// that was already received in this migration.
     fn keep(&mut self, round: Round, pages: Range<u64>) -> Result<(), ApplyError> {
         for page in pages {
-            let is_first = self.rounds[page as usize] == 0;
+            let is_first = self.rounds.get(page) == 0;
             if !is_first || !self.written.contains(PageIndex(page)) {
                 return Err(ApplyError::NotKept { page: PageIndex(page) });
             }
@@ -384,10 +385,9 @@ impl PageApplier {
     /// Returns whether the copy of `page` sent in `round` is at least as recent as the copy already received. If so,
     /// records `round` for the page.
     fn accept(&mut self, page: u64, round: Round) -> bool {
-        let held = &mut self.rounds[page as usize];
-        let is_newer = *held <= round.0;
+        let is_newer = self.rounds.get(page) <= round.0;
         if is_newer {
-            *held = round.0;
+            self.rounds.set(page, round.0);
         }
         is_newer
     }
@@ -401,12 +401,12 @@ impl PageApplier {
         pieces: &[Bytes],
     ) -> Result<(), ApplyError> {
         let (first, pages) = (pages.start, pages.start.0..pages.end.0);
-        let is_newer = |page: u64| self.rounds[page as usize] <= round.0;
+        let is_newer = |page: u64| self.rounds.get(page) <= round.0;
         if !pages.clone().all(is_newer) {
             return self.write(vm, round, first, &pieces.concat());
         }
         for page in pages {
-            self.rounds[page as usize] = round.0;
+            self.rounds.set(page, round.0);
             self.written.insert(PageIndex(page));
             if let Some(hashes) = &mut self.hashes
                 && hashes.sample().contains(PageIndex(page))
@@ -492,9 +492,9 @@ impl PageApplier {
         }
         self.completed = slowest;
         if slowest == Round(1)
-            && let Some(missing) = self.rounds.iter().position(|&held| held == 0)
+            && let Some(first) = self.rounds.first_missing()
         {
-            return Err(ApplyError::Missing { first: PageIndex(missing as u64) });
+            return Err(ApplyError::Missing { first });
         }
         Ok(Some(slowest))
     }

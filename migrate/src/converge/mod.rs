@@ -87,7 +87,7 @@ const SHORTENING_PAGES_MIN: u64 = 256;
 /// guest, the round may end with more dirty pages than before.
 const SHORTENING_ERROR_MAX: f64 = 0.3;
 
-/// Time after which a migration with the `gentle` policy gives up.
+/// Time after which a migration with the `gentle` policy gives up, unless three full copies take longer.
 pub const GENTLE_DEADLINE: Duration = Duration::from_secs(600);
 
 /// Sending the final pages is always allowed at least 1/`PAGES_SHARE_MIN` of the downtime limit, however large the
@@ -298,6 +298,9 @@ impl Convergence {
     /// Records the measurements of a finished pre-copy round, and decides how the migration continues.
     pub fn after_round(&mut self, now: Moment, facts: RoundMeasurements) -> Decision {
         self.learn(facts);
+        if self.rounds == 1 {
+            self.deadline = self.deadline.max(now.after(facts.took * 2));
+        }
         let predicted = self.time_of(facts.dirty_pages);
         let fixed = self.fixed_cost(facts.proof_pages);
         if self.is_forced(now, predicted) {

@@ -16,6 +16,9 @@ use types::PageIndex;
 /// pages within 256 MiB of guest memory.
 const TABLE_SLOTS: usize = 1 << 16;
 
+/// Maximum number of pages whose fingerprints are remembered (3 MiB). Older pages have mostly left the other table too.
+const REMEMBERED_PAGES_MAX: u64 = 2 * TABLE_SLOTS as u64;
+
 /// Number of consecutive pages without a duplicate after which only every [`SAMPLING_INTERVAL`]th page is
 /// fingerprinted. Without duplicates, fingerprinting every page would be a tenth of the sender's work.
 const MISSES_MAX: u32 = 2048;
@@ -42,8 +45,8 @@ struct HashedContent {
 /// Index of sent pages by content, used to find duplicate pages.
 pub(super) struct DuplicateIndex {
     key: FingerprintKey,
-    /// Fingerprint of the content last sent for each page.
-    fingerprints: Vec<PageFingerprint>,
+    /// Direct-mapped table of pages with the fingerprint of their last sent content. Its size is a power of two.
+    fingerprints: Vec<(u64, PageFingerprint)>,
     /// Direct-mapped table from a content fingerprint to a page that was sent with that fingerprint.
     pages: Vec<Option<PageIndex>>,
     /// Cache of blake3 hashes, direct-mapped by fingerprint.
@@ -55,7 +58,8 @@ pub(super) struct DuplicateIndex {
 impl DuplicateIndex {
     /// Creates an empty index for a guest of `page_count` pages.
     pub(super) fn new(page_count: u64, key: FingerprintKey) -> Self {
-        let marks = vec![NO_FINGERPRINT; usize::try_from(page_count).expect("guest memory fits in memory")];
+        let marks =
+            vec![(0, NO_FINGERPRINT); page_count.min(REMEMBERED_PAGES_MAX).next_power_of_two() as usize];
         let hashed = (0..HASH_CACHE_ENTRIES).map(|_| None).collect();
         Self { key, fingerprints: marks, pages: vec![None; TABLE_SLOTS], hashed, misses: 0 }
     }
@@ -75,21 +79,31 @@ impl DuplicateIndex {
         let mark = HighwayHasher::new(Key(self.key)).hash128(content);
         let known = &mut self.pages[(mark[0] % TABLE_SLOTS as u64) as usize];
         let marks = &self.fingerprints;
-        let twin = known.filter(|&twin| twin != page && same_stream(twin) && marks[twin.0 as usize] == mark);
+        let twin = known.filter(|&twin| {
+            twin != page && same_stream(twin) && marks[twin.0 as usize & (marks.len() - 1)] == (twin.0, mark)
+        });
         *known = Some(twin.unwrap_or(page));
-        self.fingerprints[page.0 as usize] = mark;
+        *self.entry(page) = (page.0, mark);
         self.misses = if twin.is_some() { 0 } else { self.misses.saturating_add(1) };
         twin
     }
 
     /// Clears the page's fingerprint because its content has changed.
     pub(super) fn forget(&mut self, page: PageIndex) {
-        self.fingerprints[page.0 as usize] = NO_FINGERPRINT;
+        let entry = self.entry(page);
+        if entry.0 == page.0 {
+            entry.1 = NO_FINGERPRINT;
+        }
+    }
+
+    fn entry(&mut self, page: PageIndex) -> &mut (u64, PageFingerprint) {
+        let slot = page.0 as usize & (self.fingerprints.len() - 1);
+        &mut self.fingerprints[slot]
     }
 
     /// Returns the blake3 hash of the content that [`Self::find`] has just recorded for the page.
     pub(super) fn hash(&mut self, page: PageIndex, content: &[u8]) -> MemoryHash {
-        let mark = self.fingerprints[page.0 as usize];
+        let mark = self.entry(page).1;
         let known = &mut self.hashed[(mark[1] % HASH_CACHE_ENTRIES as u64) as usize];
         match known {
             Some(known) if known.content[..] == *content => known.hash,

@@ -194,13 +194,13 @@ impl TargetContents {
 
     /// Records that `pages` will be sent to the target as zero pages, and forgets their previous contents.
     pub(crate) fn zero(&mut self, pages: std::ops::Range<u64>) {
+        if let Some(hashes) = &mut self.hashes {
+            hashes.set_zeros(pages.clone());
+        }
         for page in pages {
             self.versions.forget(PageIndex(page));
             if let Some(twins) = &mut self.duplicates {
                 twins.forget(PageIndex(page));
-            }
-            if let Some(hashes) = &mut self.hashes {
-                hashes.set_zero(PageIndex(page));
             }
         }
     }

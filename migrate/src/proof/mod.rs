@@ -24,6 +24,7 @@ pub use speed::hash_bytes_per_s;
 use crate::{
     bitmap::PageBitmap,
     machine::{PAGE_BYTES, SourceVm, VmError},
+    sparse::SparseTable,
 };
 use serde::{Deserialize, Serialize};
 use std::{
@@ -161,17 +162,28 @@ impl Sample {
         page.0 >= self.first && (page.0 - self.first).is_multiple_of(self.stride.max(1))
     }
 
+    /// Returns the number of sampled pages below `page`.
+    fn count_below(self, page: u64) -> u64 {
+        page.saturating_sub(self.first).div_ceil(self.stride.max(1))
+    }
+
+    /// Returns the sampled pages in `pages`, each after its position in the sample.
+    fn within(self, pages: Range<u64>) -> impl Iterator<Item = (u64, u64)> {
+        (self.count_below(pages.start)..self.count_below(pages.end))
+            .map(move |at| (at, self.first + at * self.stride.max(1)))
+    }
+
     fn pages(self, page_count: u64) -> impl Iterator<Item = PageIndex> {
-        let stride = usize::try_from(self.stride.max(1)).unwrap_or(usize::MAX);
-        (self.first..page_count).step_by(stride).map(PageIndex)
+        self.within(0..page_count).map(|(_, page)| PageIndex(page))
     }
 }
 
 /// Per-page hashes of guest memory, updated as pages are sent or received, with cached group hashes.
 #[derive(Debug, Clone)]
 pub struct PageHashes {
-    /// Hash of each page. An all-zero value marks a zero page; no real page hashes to it.
-    hashes: Vec<MemoryHash>,
+    /// Hash of each sampled page, in order. An all-zero value marks a zero page; no real page hashes to it.
+    hashes: SparseTable<MemoryHash>,
+    page_count: u64,
     groups: Vec<Group>,
     group_pages: u64,
     /// The subset of guest pages whose hashes are tracked.
@@ -199,8 +211,8 @@ impl PageHashes {
     #[must_use]
     pub fn sampled(page_count: u64, sample: Sample) -> Self {
         let groups = vec![Group { hash: None, is_stale: false }; group_count(page_count) as usize];
-        let hashes = vec![ZERO_MARK; usize::try_from(page_count).expect("guest memory fits in memory")];
-        Self { hashes, groups, group_pages: group_pages(page_count), sample }
+        let hashes = SparseTable::new(sample.count_below(page_count));
+        Self { hashes, groups, page_count, group_pages: group_pages(page_count), sample }
     }
 
     /// Hashes the current content of `memory`. Returns `None` if more than `pages_max` pages are non-zero.
@@ -246,7 +258,7 @@ impl PageHashes {
     /// Returns the size of the memory in pages.
     #[must_use]
     pub fn page_count(&self) -> u64 {
-        self.hashes.len() as u64
+        self.page_count
     }
 
     /// Returns the subset of pages whose hashes are kept for memory verification.
@@ -261,7 +273,7 @@ impl PageHashes {
     /// The page is outside of the memory.
     #[must_use]
     pub fn get(&self, page: PageIndex) -> &MemoryHash {
-        &self.hashes[page.0 as usize]
+        if self.sample.contains(page) { self.hashes.get(self.sample.count_below(page.0)) } else { &ZERO_MARK }
     }
 
     /// Hashes a page's new content, if the page is in the sample for memory verification.
@@ -282,7 +294,7 @@ impl PageHashes {
         if !self.sample.contains(page) {
             return;
         }
-        self.hashes[page.0 as usize] = hash;
+        self.hashes.set(self.sample.count_below(page.0), hash);
         self.groups[(page.0 / self.group_pages) as usize].is_stale = true;
     }
 
@@ -291,22 +303,28 @@ impl PageHashes {
     /// # Panics
     /// The page is outside of the memory.
     pub fn set_zero(&mut self, page: PageIndex) {
-        if self.hashes[page.0 as usize] != ZERO_MARK {
-            self.set_hash(page, ZERO_MARK);
+        self.set_zeros(page.0..page.0 + 1);
+    }
+
+    pub(crate) fn set_zeros(&mut self, pages: Range<u64>) {
+        for (at, page) in self.sample.within(pages) {
+            if *self.hashes.get(at) != ZERO_MARK {
+                self.set_hash(PageIndex(page), ZERO_MARK);
+            }
         }
     }
 
     /// Recomputes the stale group hashes, so that less work is left for [`Self::combine`].
     pub fn settle(&mut self) {
-        let page_count = self.hashes.len() as u64;
+        let page_count = self.page_count;
         for (index, group) in (0..).zip(&mut self.groups) {
             if !std::mem::take(&mut group.is_stale) {
                 continue;
             }
             let range = group_range(page_count, index);
             let mut hasher = GroupHasher::new();
-            for page in range.start.0..range.end.0 {
-                let hash = &self.hashes[page as usize];
+            for (at, page) in self.sample.within(range.start.0..range.end.0) {
+                let hash = self.hashes.get(at);
                 if *hash != ZERO_MARK {
                     hasher.add(page, hash);
                 }
@@ -321,7 +339,7 @@ impl PageHashes {
         self.settle();
         let groups = (0..).zip(&self.groups);
         let groups = groups.filter_map(|(index, group)| group.hash.map(|hash| (index, hash)));
-        MemoryProof::from_groups(self.hashes.len() as u64, groups.collect())
+        MemoryProof::from_groups(self.page_count, groups.collect())
     }
 
     /// Reads the sampled pages again and returns the first one that no longer matches its hash. Pages in `except` are
@@ -470,120 +488,4 @@ pub fn hash_memory<M: HashedMemory>(
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    struct Plain(Vec<u8>);
-
-    impl HashedMemory for Plain {
-        fn page_count(&self) -> u64 {
-            (self.0.len() / PAGE_BYTES) as u64
-        }
-        fn present(&self, range: Range<PageIndex>) -> Result<Vec<Range<PageIndex>>, VmError> {
-            Ok(vec![range])
-        }
-        fn read(&self, first: PageIndex, out: &mut [u8]) -> Result<(), VmError> {
-            let start = first.0 as usize * PAGE_BYTES;
-            out.copy_from_slice(&self.0[start..start + out.len()]);
-            Ok(())
-        }
-    }
-
-    fn proof(memory: &Plain) -> MemoryProof {
-        hash_memory(memory, 3, &AtomicBool::new(false)).unwrap().unwrap()
-    }
-
-    #[test]
-    fn kept_hashes_and_a_fresh_hash_agree() {
-        let mut memory = Plain(vec![0; 1500 * PAGE_BYTES]);
-        let mut kept = PageHashes::new(1500);
-        for page in [0usize, 7, 512, 1499] {
-            memory.0[page * PAGE_BYTES + 5] = page as u8 | 1;
-            kept.set(PageIndex(page as u64), &memory.0[page * PAGE_BYTES..][..PAGE_BYTES]);
-        }
-        assert_eq!(proof(&memory), kept.combine());
-        kept.set_zero(PageIndex(7));
-        assert_ne!(proof(&memory).root, kept.combine().root);
-        memory.0[7 * PAGE_BYTES + 5] = 0;
-        assert_eq!(proof(&memory), kept.combine());
-    }
-
-    #[test]
-    fn a_difference_is_named_by_its_range_of_pages() {
-        let mut memory = Plain(vec![1; 2000 * PAGE_BYTES]);
-        let before = proof(&memory);
-        assert_eq!(before.first_difference(&before, 2000), None);
-        memory.0[700 * PAGE_BYTES] = 2;
-        let difference = proof(&memory).first_difference(&before, 2000);
-        assert_eq!(difference, Some(PageIndex(512)..PageIndex(1024)));
-        let empty = PageHashes::new(2000).combine();
-        assert_eq!(empty.first_difference(&before, 2000), Some(PageIndex(0)..PageIndex(512)));
-    }
-
-    #[test]
-    fn equal_content_at_another_place_is_a_difference() {
-        let mut one = PageHashes::new(100);
-        let mut other = PageHashes::new(100);
-        one.set(PageIndex(3), &[9; PAGE_BYTES]);
-        other.set(PageIndex(4), &[9; PAGE_BYTES]);
-        assert_ne!(one.combine().root, other.combine().root);
-    }
-
-    #[test]
-    fn a_change_without_a_dirty_bit_is_found_where_the_sample_looks() {
-        let every_eighth = Sample { stride: 8, first: 5 };
-        for (sample, is_seen) in [(Sample::ALL, true), (every_eighth, true), (Sample::pick(64, 3), true)]
-            .into_iter()
-            .chain([(Sample { stride: 8, first: 4 }, false)])
-        {
-            let mut memory = Plain(vec![0; 64 * PAGE_BYTES]);
-            let mut kept = PageHashes::sampled(64, sample);
-            (0..32).for_each(|page| memory.0[page * PAGE_BYTES] = page as u8 + 1);
-            (0..32).for_each(|page| {
-                kept.set(PageIndex(page), &memory.0[page as usize * PAGE_BYTES..][..PAGE_BYTES])
-            });
-            let mut dirty = PageBitmap::new(64);
-            let found =
-                |memory: &Plain, dirty: &PageBitmap| kept.first_changed(memory, dirty).unwrap().map(|p| p.0);
-            assert_eq!(found(&memory, &dirty), None);
-            memory.0[21 * PAGE_BYTES + 8] = 1;
-            assert_eq!(found(&memory, &dirty), is_seen.then_some(21));
-            dirty.insert(PageIndex(21));
-            assert_eq!(found(&memory, &dirty), None);
-            memory.0[45 * PAGE_BYTES] = 1;
-            assert_eq!(found(&memory, &dirty), is_seen.then_some(45), "it was zero");
-        }
-    }
-
-    #[test]
-    fn a_sample_of_both_sides_is_the_same_whatever_they_know_besides() {
-        let sample = Sample::pick(5000, 77);
-        let (mut all, mut some) = (PageHashes::new(5000), PageHashes::sampled(5000, sample));
-        for page in (0..5000).map(PageIndex) {
-            all.set(page, &[(page.0 % 200) as u8 + 1; PAGE_BYTES]);
-            some.set(page, &[(page.0 % 200) as u8 + 1; PAGE_BYTES]);
-        }
-        let count = (0..5000).filter(|page| sample.contains(PageIndex(*page))).count();
-        assert!((900..=1024).contains(&count), "{count}");
-        assert_eq!(all.restricted(sample).combine(), some.combine());
-        assert_ne!(all.combine(), some.combine());
-        // A sample with a zero stride, which a misbehaving peer may send, must not cause a panic.
-        assert!(Sample { stride: 0, first: 0 }.contains(PageIndex(3)));
-    }
-
-    #[test]
-    fn hashes_of_a_whole_memory_have_a_limit() {
-        let mut memory = Plain(vec![0; 64 * PAGE_BYTES]);
-        (0..32).for_each(|page| memory.0[page * PAGE_BYTES] = 1);
-        let hashes = PageHashes::of(&memory, 32).unwrap().unwrap();
-        assert_eq!(hashes.get(PageIndex(31)), &hash_page(&memory.0[..PAGE_BYTES]));
-        assert_eq!(hashes.get(PageIndex(32)), &ZERO_MARK);
-        assert!(PageHashes::of(&memory, 31).unwrap().is_none());
-    }
-
-    #[test]
-    fn hashing_stops_when_told() {
-        let memory = Plain(vec![1; 2000 * PAGE_BYTES]);
-        assert_eq!(hash_memory(&memory, 2, &AtomicBool::new(true)).unwrap(), None);
-    }
-}
+mod tests;

@@ -232,6 +232,7 @@ impl<C: SourceCopier> Driver<C> {
             }
             Request::CommitProposed(answer) => (SourceEvent::CommitProposed, Answer::CommitProposed(answer)),
             Request::Outcome(outcome, answer) => (SourceEvent::Outcome(outcome), Answer::Outcome(answer)),
+            Request::VolumesClosed(volumes) => (SourceEvent::VolumesClosed(volumes), Answer::None),
             Request::Cancel(answer) => (SourceEvent::Cancel, Answer::Cancel(answer)),
             Request::Reclaimed(answer) => (SourceEvent::Reclaimed, Answer::Reclaimed(answer)),
         };

@@ -2,6 +2,7 @@
 
 use crate::{
     converge::{DOWNTIME_LIMIT_DEFAULT, Policy},
+    handover::ClosedVolumes,
     source::{
         AbortCause, CancelRefused, CommitRefused, Outcome, OutcomeConflict, Proof, ReclaimRefused,
         SourcePhase, SourceProgress,
@@ -84,6 +85,7 @@ pub(super) enum Request {
     Cancel(oneshot::Sender<Result<(), CancelRefused>>),
     TakeIndex(oneshot::Sender<Option<Vec<u8>>>),
     Reclaimed(oneshot::Sender<Result<(), ReclaimRefused>>),
+    VolumesClosed(Option<ClosedVolumes>),
 }
 
 /// Handle that controls an outgoing migration. Clones refer to the same migration; dropping all handles does not stop
@@ -120,6 +122,12 @@ impl SourceHandle {
         self.ask(|answer| Request::Outcome(outcome, answer))
             .await
             .unwrap_or(Err(OutcomeConflict { outcome, phase }))
+    }
+
+    /// Passes the volumes of a released guest to the target; `None` if it must recover them.
+    pub async fn volumes_closed(&self, volumes: Option<ClosedVolumes>) {
+        // Without the driver the link is gone too, and the target decides by itself.
+        let _ = self.requests.send(Request::VolumesClosed(volumes)).await;
     }
 
     /// Cancels the migration. The VM is running again once the phase is `Aborted`.

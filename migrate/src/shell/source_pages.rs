@@ -10,6 +10,7 @@ use super::{
 };
 use crate::{
     bitmap::PageBitmap,
+    handover::PauseMode,
     machine::SourceVm,
     proof::{SourceMemory, hash_memory},
     source::{Proof, SourceCommand, SourceEvent},
@@ -72,7 +73,7 @@ impl<V: SourceVm> SourceCopier for PageSender<V> {
             SourceCommand::Serve { round, missing } => self.serve(round, &missing, connection),
             SourceCommand::SendUrgent { page } => self.send_urgent(page),
             SourceCommand::Throttle(percents) => self.job(Job::Throttle(percents)),
-            SourceCommand::Pause => self.pause(),
+            SourceCommand::Pause(mode) => self.pause(mode),
             SourceCommand::SaveState(version) => self.job(Job::SaveState(version)),
             SourceCommand::HashMemory(Proof::Full) => self.hash_memory(),
             SourceCommand::HashMemory(_) => self.job(Job::Prove),
@@ -153,10 +154,10 @@ impl<V: SourceVm> PageSender<V> {
         }
     }
 
-    fn pause(&self) {
+    fn pause(&self, mode: PauseMode) {
         let (vm, events) = (self.vm.clone(), self.context.events.clone());
         tokio::spawn(async move {
-            let event = match vm.pause_and_drain().await {
+            let event = match vm.pause_and_drain(mode).await {
                 Ok(facts) => SourceEvent::Paused(facts),
                 Err(error) => SourceEvent::VmFailed { error: error.to_string() },
             };

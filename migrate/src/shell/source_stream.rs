@@ -101,7 +101,7 @@ impl<V: StreamSource> SourceCopier for StreamSender<V> {
     fn execute(&mut self, command: SourceCommand, _: Option<&Connection>) {
         match command {
             SourceCommand::CancelWork => self.vm.interrupt(),
-            SourceCommand::Pause => _ = self.phase.send_replace(RelayPhase::Paused),
+            SourceCommand::Pause(_) => _ = self.phase.send_replace(RelayPhase::Paused),
             SourceCommand::SendRound { .. } => _ = self.phase.send_replace(RelayPhase::Announced),
             _ => {}
         }
@@ -206,14 +206,17 @@ impl<V: StreamSource> Controller<V> {
             }
             (SourceCommand::LimitStream(limits), _) => {
                 match self.started.take() {
-                    Some(started) => drop(started.send(self.vm.start(limits)?)),
+                    Some(started) => {
+                        self.vm.expect_pause(self.vm.page_count())?;
+                        drop(started.send(self.vm.start(limits)?));
+                    }
                     None => self.vm.set_limits(limits)?,
                 }
                 self.step = Step::Copying;
                 None
             }
-            (SourceCommand::Pause, _) => {
-                let finished = self.vm.finish()?;
+            (SourceCommand::Pause(mode), _) => {
+                let finished = self.vm.finish(mode)?;
                 self.step = Step::Finished(self.end_round(finished.progress));
                 self.context.shared.pages_remaining.store(0, Ordering::Relaxed);
                 Some(SourceEvent::StreamFinished(finished))
@@ -234,6 +237,10 @@ impl<V: StreamSource> Controller<V> {
         let StreamProgress { throttle_percent, has_converged, .. } = progress;
         let dirty_pages = progress.pages_remaining.min(self.vm.page_count());
         self.context.shared.pages_remaining.store(dirty_pages, Ordering::Relaxed);
+        // The hypervisor reports no remaining pages until it has begun to send.
+        if progress.bytes > 0 && !has_converged {
+            self.vm.expect_pause(dirty_pages)?;
+        }
         if progress.rounds == self.reported.rounds && !has_converged {
             return Ok(None);
         }

@@ -13,6 +13,7 @@ use super::{
     tls::agreed,
 };
 use crate::{
+    handover::Handover,
     index::RetainedPages,
     machine::TargetVm,
     moment::Moment,
@@ -56,10 +57,8 @@ pub struct TargetConfig {
     pub kept: Option<RetainedPages>,
 }
 
-enum Request {
-    Resumed(ResumedParts, oneshot::Sender<()>),
-    Discard(oneshot::Sender<()>),
-}
+/// An event, and the channel that confirms its receipt.
+type Request = (TargetEvent, oneshot::Sender<()>);
 
 /// Handle that controls an incoming migration. Clones refer to the same migration; dropping all handles does not stop
 /// it.
@@ -69,6 +68,7 @@ pub struct TargetHandle {
     fingerprint: CertificateFingerprint,
     requests: mpsc::Sender<Request>,
     phase: watch::Receiver<TargetPhase>,
+    handover: watch::Receiver<Option<Handover>>,
 }
 
 impl TargetHandle {
@@ -92,17 +92,34 @@ impl TargetHandle {
 
     /// Notifies the source that the VM runs on the target, and releases the link.
     pub async fn send_resumed(&self, parts: ResumedParts) {
-        let (answer, answered) = oneshot::channel();
-        // Wait until the migration's target task has handled the request, unless that task has already ended.
-        if self.requests.send(Request::Resumed(parts, answer)).await.is_ok() {
-            let _ = answered.await;
-        }
+        self.send(TargetEvent::Resumed(parts)).await;
+    }
+
+    /// Returns a watch channel that is set when the source releases the guest, before any later change of the phase.
+    #[must_use]
+    pub fn handover(&self) -> watch::Receiver<Option<Handover>> {
+        self.handover.clone()
+    }
+
+    /// Lets the source hand the guest over within the next second. The pool must have armed the migration.
+    pub async fn permit_handover(&self) {
+        self.send(TargetEvent::HandoverPermitted).await;
+    }
+
+    /// Fails the migration as soon as no release can be on its way, unless one arrives.
+    pub async fn withdraw(&self) {
+        self.send(TargetEvent::Withdraw).await;
     }
 
     /// Discards the incoming migration, releasing the link and the VM.
     pub async fn discard(&self) {
+        self.send(TargetEvent::Discard).await;
+    }
+
+    /// Waits until the driver has taken the event, unless it has already ended.
+    async fn send(&self, event: TargetEvent) {
         let (answer, answered) = oneshot::channel();
-        if self.requests.send(Request::Discard(answer)).await.is_ok() {
+        if self.requests.send((event, answer)).await.is_ok() {
             let _ = answered.await;
         }
     }
@@ -154,6 +171,7 @@ impl TargetTask {
         let settings = TargetSettings { migration: config.migration, vm: config.vm, page_count, kept };
         let target = Target::new(settings);
         let (published, phase) = watch::channel(target.phase());
+        let (published_handover, handover) = watch::channel(None);
         let (bound, is_bound) = std::sync::mpsc::channel();
         let fingerprint = identity.fingerprint();
         let (sender, events_in) = mpsc::channel(QUEUE_EVENTS);
@@ -170,6 +188,7 @@ impl TargetTask {
             target,
             migration: config.migration,
             origin: Instant::now(),
+            published_handover,
             published,
             link: None,
             link_number: NO_LINK,
@@ -192,7 +211,7 @@ impl TargetTask {
         let ended =
             || SpawnError::Thread(std::io::Error::other("the thread exited before it started listening"));
         let address = is_bound.recv().map_err(|_| ended())??;
-        Ok(TargetHandle { address, fingerprint, requests, phase })
+        Ok(TargetHandle { address, fingerprint, requests, phase, handover })
     }
 }
 
@@ -207,6 +226,7 @@ struct Driver<C> {
     migration: MigrationId,
     origin: Instant,
     published: watch::Sender<TargetPhase>,
+    published_handover: watch::Sender<Option<Handover>>,
     link: Option<Link>,
     link_number: LinkNumber,
     /// Whether the source may reconnect with a new link, as it can during post-copy.
@@ -222,9 +242,13 @@ impl<C: TargetCopier> Driver<C> {
     ) {
         let (accepted, mut connections) = mpsc::channel(1);
         tokio::spawn(target_link::accept(endpoint.clone(), accepted));
-        while !self.target.phase().is_final() {
+        while !self.target.phase().is_final() || self.target.handover().is_some_and(Handover::awaits_volumes)
+        {
             let event = tokio::select! {
-                Some(request) = requests.recv() => self.request(request),
+                Some((event, answer)) = requests.recv() => {
+                    let _ = answer.send(());
+                    event
+                }
                 Some((link, event)) = events.recv() => {
                     if link != NO_LINK && link != self.link_number {
                         continue;
@@ -261,24 +285,12 @@ impl<C: TargetCopier> Driver<C> {
         self.link = Some(target_link::serve(connection, events, self.copier.inlet()));
     }
 
-    fn request(&mut self, request: Request) -> TargetEvent {
-        // Reply before executing the request. The reply only confirms receipt, and the driver executes each request
-        // before it takes the next.
-        match request {
-            Request::Resumed(parts, answer) => {
-                let _ = answer.send(());
-                TargetEvent::Resumed(parts)
-            }
-            Request::Discard(answer) => {
-                let _ = answer.send(());
-                TargetEvent::Discard
-            }
-        }
-    }
-
     fn handle(&mut self, event: TargetEvent) {
         for command in self.target.handle(Moment(self.origin.elapsed()), event) {
             self.execute(command);
+        }
+        if self.target.handover() != self.published_handover.borrow().as_ref() {
+            self.published_handover.send_replace(self.target.handover().cloned());
         }
         let phase = self.target.phase();
         if phase != *self.published.borrow() {

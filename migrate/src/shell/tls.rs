@@ -184,7 +184,7 @@ mod tests {
     #[tokio::test]
     async fn both_ends_speak_the_newest_version_that_both_know() {
         let all = &WireVersion::ALL[..];
-        let peers = [(all, WireVersion::V6), (SECOND, WireVersion::V5), (FIRST, WireVersion::V4)];
+        let peers = [(all, WireVersion::V7), (SECOND, WireVersion::V5), (FIRST, WireVersion::V4)];
         for (source, target, expected) in
             peers.into_iter().flat_map(|(peer, it)| [(all, peer, it), (peer, all, it)])
         {

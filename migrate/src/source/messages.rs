@@ -19,6 +19,11 @@ impl Source {
             ToSource::Refused(refusal) => {
                 self.abort_unless_proposed(AbortCause::Target { reason: refusal.to_string() })
             }
+            ToSource::Offer => {
+                self.handing.offered_at = Some(now);
+                Vec::new()
+            }
+            ToSource::VolumesReceived => self.on_volumes_received(),
             ToSource::Launched => self.on_launched(now),
             ToSource::RoundReceived { round } => self.on_round_received(now, round),
             ToSource::Need { page } => self.on_need(page),
@@ -100,8 +105,11 @@ impl Source {
         self.stats.memory_hash = stop.memory_hash;
         self.stats.memory_hash_is_full = stop.memory_hash.is_some() && self.settings.proof == Proof::Full;
         self.stats.downtime = stop.timeline.parts(None);
-        let commands = self.begin_serving(&mut stop);
-        self.enter(State::Ready { stop });
+        let mut commands = self.begin_serving(&mut stop);
+        self.enter(State::Ready { stop: stop.clone() });
+        if self.handing.is_chosen {
+            commands.extend(self.release(now, stop));
+        }
         commands
     }
 
@@ -176,7 +184,7 @@ impl Source {
         commands
     }
 
-    fn commit(&mut self, now: Moment, stop: Switchover) -> Vec<SourceCommand> {
+    pub(super) fn commit(&mut self, now: Moment, stop: Switchover) -> Vec<SourceCommand> {
         if stop.rest == FinalTransfer::OnDemand {
             return self.commit_on_demand(now, stop);
         }
@@ -208,6 +216,7 @@ impl Source {
             {
                 (Vec::new(), Err(ReclaimRefused::HasRun))
             }
+            _ if self.handing.released.is_some() => (Vec::new(), Err(ReclaimRefused::HasRun)),
             State::Done { resumed: true } => (Vec::new(), Err(ReclaimRefused::HasRun)),
             State::Ready { .. } | State::Proposed { .. } | State::Committed { .. } | State::Done { .. } => {
                 (self.abort(AbortCause::Reclaimed), Ok(()))
@@ -221,6 +230,7 @@ impl Source {
 
     pub(super) fn on_link_lost(&mut self, now: Moment, error: String) -> Vec<SourceCommand> {
         self.has_link = false;
+        self.handing.owes_volumes = false;
         match &self.state {
             State::Committed { stop, .. } if stop.rest == FinalTransfer::OnDemand => self.wait_for_link(now),
             State::Committed { stop, .. } => {

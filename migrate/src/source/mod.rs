@@ -19,7 +19,7 @@
 //!   runs the VM.
 //! - The downtime deadline runs from the pause up to and including `Ready`; `CommitProposed` ends it.
 //! - `Ready` is reached only after the target confirms pages, VM state and memory verification.
-//!
+//! - A [handover](crate::handover) goes from `Ready` to `Committed` at once, and is never reclaimed.
 //! - With post-copy, `Committed` lasts until the target has all pages, across as many reconnections as needed.
 //!
 //! Only `Copying` and `Pausing` depend on the [`Transfer`]; the commit protocol from `Saving` on does not.
@@ -30,6 +30,7 @@
 mod abort;
 mod aborting;
 mod downtime;
+mod handover;
 mod messages;
 mod post_copy;
 mod stream;
@@ -232,6 +233,7 @@ pub struct Source {
     throttled_at: Moment,
     /// The migration forecast from the end of the last pre-copy round, and the time at which it was made.
     forecast: Option<(Moment, Forecast)>,
+    handing: handover::Handing,
 }
 
 impl Source {
@@ -255,6 +257,7 @@ impl Source {
             dirtiers: VcpuThrottler::default(),
             throttled_at: now,
             forecast: None,
+            handing: handover::Handing::default(),
         };
         (source, vec![SourceCommand::Connect])
     }
@@ -262,7 +265,11 @@ impl Source {
     /// Returns the externally visible phase and statistics.
     #[must_use]
     pub fn progress(&self) -> SourceProgress {
-        SourceProgress { phase: self.phase(), stats: self.stats.clone() }
+        SourceProgress {
+            phase: self.phase(),
+            stats: self.stats.clone(),
+            handover: self.handing.released.clone(),
+        }
     }
 
     /// Returns the migration source's phase, as reported to its callers.
@@ -308,6 +315,7 @@ impl Source {
             SourceEvent::Outcome(outcome) => self.on_outcome(now, outcome),
             SourceEvent::Cancel => self.on_cancel(),
             SourceEvent::Reclaimed => self.on_reclaimed(),
+            SourceEvent::VolumesClosed(volumes) => self.on_volumes_closed(volumes),
             _ if is_over => Vec::new(),
             SourceEvent::Connected(version) => self.on_connected(version),
             SourceEvent::BulkOpened => self.on_bulk_opened(),
@@ -474,7 +482,7 @@ impl Source {
     fn stop(&mut self, now: Moment, downtime_expected: Duration, rest: FinalTransfer) -> Vec<SourceCommand> {
         self.stats.downtime_expected = downtime_expected;
         self.enter(State::Pausing { since: now, rest });
-        vec![SourceCommand::Pause]
+        vec![SourceCommand::Pause(self.handing.choose(now))]
     }
 
     fn on_progress(&mut self, now: Moment, link_bytes: u64, pages_remaining: u64) -> Vec<SourceCommand> {

@@ -90,7 +90,11 @@ impl Source {
     /// Finishes the migration once the target reports that the VM runs and, with post-copy, that it has all pages.
     pub(super) fn finish_if_over(&mut self, stop: &Switchover) -> Vec<SourceCommand> {
         let has_all = stop.rest == FinalTransfer::Now || stop.serving.is_complete;
-        if stop.resumed.is_some() && has_all { self.finish(stop) } else { Vec::new() }
+        if stop.resumed.is_some() && has_all && !self.handing.owes_volumes {
+            self.finish(stop)
+        } else {
+            Vec::new()
+        }
     }
 
     pub(super) fn commit_on_demand(&mut self, now: Moment, stop: Switchover) -> Vec<SourceCommand> {

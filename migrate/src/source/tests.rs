@@ -55,7 +55,7 @@ fn finishing() -> Source {
     assert_eq!(fetch, [SourceCommand::FetchDirty]);
     assert_eq!(
         source.handle(at(15), SourceEvent::DirtyFetched { pages: 3, vcpus: Vec::new() }),
-        [SourceCommand::Pause]
+        [SourceCommand::Pause(crate::PauseMode::Drain)]
     );
     let (pause, drain) = (Duration::from_millis(1), Duration::from_millis(4));
     let facts = PausedVm { pause, drain, ..PausedVm::default() };
@@ -409,7 +409,7 @@ fn a_stream_escalates_by_its_policy_and_waits_for_each_throttle() {
     assert!(end.contains(&SourceCommand::Resume));
 
     let (limits, end) = stream_without_converging(Policy::MustFinish);
-    assert_eq!((limits.len(), end), (1, vec![SourceCommand::Pause]));
+    assert_eq!((limits.len(), end), (1, vec![SourceCommand::Pause(crate::PauseMode::Drain)]));
 }
 
 #[test]

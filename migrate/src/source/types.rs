@@ -4,6 +4,7 @@ use crate::{
     bitmap::PageBitmap,
     converge::Policy,
     encode::{RoundScope, RoundTotals},
+    handover::{ClosedVolumes, Handover, PauseMode},
     machine::{PausedVm, VcpuActivity},
     proof::{MemoryProof, Sample},
     stats::MigrationStats,
@@ -160,6 +161,8 @@ pub enum SourceEvent {
     /// The pool has returned the VM to the source, which has re-attached the VM's volumes. The VM never ran on the
     /// target.
     Reclaimed,
+    /// The volumes of a released guest are closed; `None` if the target can't continue them.
+    VolumesClosed(Option<ClosedVolumes>),
     /// Timer event on which deadlines are checked.
     Tick,
 }
@@ -210,7 +213,7 @@ pub enum SourceCommand {
     /// Start the hypervisor's stream, or let it continue for another round, within these limits.
     LimitStream(StreamLimits),
     /// Stop the vCPUs and drain the devices.
-    Pause,
+    Pause(PauseMode),
     /// Save the vCPU and device state in the format of this wire version.
     SaveState(WireVersion),
     /// Send the saved VM state to the target.
@@ -453,4 +456,6 @@ pub struct SourceProgress {
     pub phase: SourcePhase,
     /// Statistics of the migration so far.
     pub stats: MigrationStats,
+    /// Set once the guest is released. The caller must then close its volumes.
+    pub handover: Option<Handover>,
 }

@@ -9,9 +9,9 @@
 //! ```
 //! Invariants:
 //! - The target never resumes the VM; it only reports `Ready`. The process that owns the VM resumes it after reading a
-//!   committed outcome.
+//!   committed outcome or a [handover](crate::handover).
 //! - In `Ready`, losing the link does not end the migration, because the outcome may still be "committed". Only
-//!   `discard` does, or a post-copy page that can't be installed.
+//!   `discard` or a withdrawal does, or a post-copy page that can't be installed.
 //! - `Ready` is entered only when every page of the last round is in memory, the VM state is restored and memory
 //!   verification, if announced, has passed. With post-copy, all stale pages must have been discarded instead.
 //! - With post-copy, a broken link pauses the vCPUs until the source reconnects, which it may do any number of times.
@@ -19,6 +19,7 @@
 //! Page data does not pass through this state machine: see [`crate::apply`].
 
 mod finish;
+mod handover;
 mod post_copy;
 #[cfg(test)]
 mod tests;
@@ -159,13 +160,14 @@ impl State {
 pub struct Target {
     settings: TargetSettings,
     state: State,
+    taking: handover::Taking,
 }
 
 impl Target {
     /// Creates a target that waits for its source to connect.
     #[must_use]
     pub fn new(settings: TargetSettings) -> Self {
-        Self { settings, state: State::Listening }
+        Self { settings, state: State::Listening, taking: handover::Taking::default() }
     }
 
     /// Returns the migration target's phase, a coarser view of its internal state for callers.
@@ -187,10 +189,20 @@ impl Target {
 
     /// Handles an event and returns commands, which must be executed in order. The target has no timeouts; the owning
     /// process ends it.
-    pub fn handle(&mut self, _now: Moment, event: TargetEvent) -> Vec<TargetCommand> {
+    pub fn handle(&mut self, now: Moment, event: TargetEvent) -> Vec<TargetCommand> {
         match event {
             TargetEvent::Message(message) => self.on_message(message),
-            TargetEvent::Listening { ports } => self.on_listening(ports),
+            TargetEvent::Listening { ports } => {
+                self.on_listening(ports).into_iter().chain(self.offer(now)).collect()
+            }
+            TargetEvent::HandoverPermitted => {
+                self.taking.permitted_at = Some(now);
+                self.offer(now)
+            }
+            TargetEvent::Withdraw => {
+                self.taking.is_withdrawn = true;
+                self.refuse_if_withdrawn()
+            }
             TargetEvent::Launched => vec![TargetCommand::Send(ToSource::Launched)],
             TargetEvent::RoundApplied { round } => self.on_round_applied(round),
             TargetEvent::StateReceived(bytes) => self.on_state_received(bytes),
@@ -201,8 +213,12 @@ impl Target {
             TargetEvent::Fault { page } => self.on_fault(page),
             TargetEvent::MissingListed(missing) => self.on_missing_listed(&missing),
             TargetEvent::Filled => self.on_filled(),
-            TargetEvent::LinkLost { error } => self.on_link_lost(error),
-            TargetEvent::LinkClosed { why } => self.on_link_closed(why),
+            TargetEvent::LinkLost { error } => {
+                self.on_link_lost(error).into_iter().chain(self.note_link_end()).collect()
+            }
+            TargetEvent::LinkClosed { why } => {
+                self.on_link_closed(why).into_iter().chain(self.note_link_end()).collect()
+            }
             TargetEvent::Resumed(parts) => self.on_resumed(parts),
             TargetEvent::Discard => {
                 if !matches!(self.state, State::Discarded) {
@@ -252,6 +268,7 @@ impl Target {
     fn on_message(&mut self, message: ToTarget) -> Vec<TargetCommand> {
         match message {
             ToTarget::Hello { version, migration, vm, page_count, streams, connections, proof } => {
+                self.taking.is_supported = version >= WireVersion::V7.number();
                 let settings = &self.settings;
                 let refusal = if WireVersion::of_number(version).is_none() {
                     Some(Refusal::Version { version: WireVersion::NEWEST.number() })
@@ -275,6 +292,8 @@ impl Target {
             }
             ToTarget::Missing(pages) => self.on_missing(&pages),
             ToTarget::Rejoin { migration, vm } => self.on_rejoin(migration, vm),
+            ToTarget::Release => self.on_release(),
+            ToTarget::Volumes(volumes) => self.on_volumes(volumes),
             ToTarget::Proof(proof) => self.on_proof(proof),
         }
     }

@@ -73,6 +73,10 @@ pub enum TargetEvent {
     Resumed(ResumedParts),
     /// The target's VM process discards the incoming migration.
     Discard,
+    /// The pool has armed the migration, and this host can run the guest now.
+    HandoverPermitted,
+    /// The pool wants to abort the armed migration.
+    Withdraw,
 }
 
 /// Command from the target state machine to its I/O shell.
@@ -152,6 +156,9 @@ pub enum TargetFailure {
         /// End (exclusive) of the first group of pages whose hash differs from the source's.
         end: PageIndex,
     },
+    /// The pool has asked the target to give the migration up.
+    #[error("aborted by the pool")]
+    Withdrawn,
 }
 
 /// Externally visible phase of a migration's target.

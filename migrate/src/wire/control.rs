@@ -3,6 +3,7 @@
 use super::{CONNECTIONS_MAX, CONTROL_BYTES_MAX, VOLUMES_MAX, WireError, batch::Round};
 use crate::{
     bitmap::PageBitmap,
+    handover::ClosedVolumes,
     proof::{GROUPS_MAX, MemoryProof, Sample},
 };
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
@@ -106,6 +107,10 @@ pub enum ToTarget {
         /// Id of the VM that is being migrated. It must match the id that the target expects.
         vm: VmId,
     },
+    /// The source will never run the guest again, so the target may. Since version 7.
+    Release,
+    /// Follows `Release`; `None` if the target must recover the volumes at new epochs. Since version 7.
+    Volumes(Option<ClosedVolumes>),
 }
 
 /// Control message from the target to the source.
@@ -163,6 +168,10 @@ pub enum ToSource {
     },
     /// The target's hypervisor waits for its stream, so its launch can't add to the downtime. Since version 6.
     Launched,
+    /// The pool has armed the migration, and the target's host is healthy. Since version 7.
+    Offer,
+    /// Confirms `Volumes`, so that the source may close the link. Since version 7.
+    VolumesReceived,
 }
 
 /// Reasons why a target refuses a source.
@@ -235,7 +244,8 @@ impl Bounded for ToTarget {
             Self::Stopped { last_sequences, .. } => last_sequences.len() <= VOLUMES_MAX,
             Self::Proof(proof) => proof.groups.len() <= GROUPS_MAX,
             Self::Missing(pages) => pages.words.len() <= PAGE_WORDS_MAX,
-            Self::Rejoin { .. } => true,
+            Self::Volumes(Some(volumes)) => volumes.last_sequences.len() <= VOLUMES_MAX,
+            Self::Rejoin { .. } | Self::Release | Self::Volumes(None) => true,
         }
     }
 }

@@ -317,7 +317,7 @@ fn obey_source(source: &mut Source, commands: Vec<SourceCommand>, rng: &mut Rand
                 ],
             },
             SourceCommand::ListMissing => SourceEvent::MissingListed(migrate::PageBitmap::new(PAGES)),
-            SourceCommand::Pause => SourceEvent::Paused(Default::default()),
+            SourceCommand::Pause(_) => SourceEvent::Paused(Default::default()),
             SourceCommand::SaveState(_) => SourceEvent::StateSaved { bytes: 1 },
             SourceCommand::HashMemory(_) => {
                 SourceEvent::MemoryHashed(MemoryProof { root: [0; 32], groups: Vec::new() })

@@ -348,7 +348,9 @@ impl World {
             Happening::Source(event) => self.tell_source(event),
             Happening::Target(event) => self.tell_target(event),
             Happening::PauseEnds if self.source.is_some() => {
-                let facts = futures::executor::block_on(self.source_vm.pause_and_drain()).unwrap();
+                let facts =
+                    futures::executor::block_on(self.source_vm.pause_and_drain(migrate::PauseMode::Drain))
+                        .unwrap();
                 self.tell_source(SourceEvent::Paused(facts));
             }
             Happening::ResumeEnds if self.source.is_some() => {
@@ -435,7 +437,7 @@ impl World {
                 }
                 SourceCommand::Throttle(percents) => self.source_vm.throttle(&percents).unwrap(),
                 SourceCommand::LimitStream(_) => unreachable!("this pair transfers pages"),
-                SourceCommand::Pause => {
+                SourceCommand::Pause(_) => {
                     let took = self.rng.random_range(step..Duration::from_millis(4));
                     self.later(took, Happening::PauseEnds);
                 }

@@ -80,7 +80,7 @@ impl StreamSource for Hypervisor {
         self.step("limit")
     }
 
-    fn finish(&self) -> Result<FinishedStream, VmError> {
+    fn finish(&self, _: migrate::PauseMode) -> Result<FinishedStream, VmError> {
         self.step("finish")?;
         self.step("hang").inspect_err(|_| *self.interrupted.wait())?;
         let progress = self.write_round()?;

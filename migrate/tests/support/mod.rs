@@ -236,7 +236,7 @@ impl SourceVm for ModelGuest {
         Ok(())
     }
 
-    async fn pause_and_drain(&self) -> Result<PausedVm, VmError> {
+    async fn pause_and_drain(&self, _: migrate::PauseMode) -> Result<PausedVm, VmError> {
         let begun = Instant::now();
         self.write_one(&self.sabotage.writes_while_stopping);
         *self.running.lock().unwrap() = false;

@@ -18,6 +18,7 @@ use proto::{
         MigrationRef, StartMigrationRequest, migration_service_server::MigrationService,
     },
 };
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -142,6 +143,30 @@ async fn watch(
     }
 }
 
+/// Time for which a cancellation waits for one of the migration's hosts to confirm it.
+const ABORT_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// Waits until a cancelled migration has ended. Fails if its handover was faster.
+pub(crate) async fn await_abort(
+    context: &NodeContext,
+    state: Arc<PoolState>,
+    id: MigrationId,
+) -> Result<Arc<PoolState>, Status> {
+    let mut states = context.consensus.watch();
+    let is_decided = |now: &Arc<PoolState>| {
+        now.revision >= state.revision && now.migrations.get(&id).is_none_or(|it| !it.is_aborting())
+    };
+    let Ok(Ok(decided)) = tokio::time::timeout(ABORT_TIMEOUT, states.wait_for(is_decided)).await else {
+        return Err(Status::deadline_exceeded(format!(
+            "neither host of migration {id} has confirmed the cancellation; it takes effect when one of them answers"
+        )));
+    };
+    if decided.migrations.get(&id).is_some_and(|it| it.handed_over().is_some()) {
+        return views::found(Err(Rejection::AlreadyCommitted { migration: id }));
+    }
+    Ok(scope::visible(decided.clone()))
+}
+
 /// Predicted duration, downtime and traffic of a migration.
 #[derive(Debug, Default, PartialEq)]
 struct Prediction {
@@ -233,6 +258,7 @@ impl MigrationService for MigrationApi {
         let migration = MigrationId(id);
         let command = Command::Migration(MigrationCommand::CancelMigration { migration });
         let (_, state) = self.context.change(&principal, meta, command).await?;
+        let state = await_abort(&self.context, state, migration).await?;
         Ok(Response::new(views::migration(&state, views::found(state.migration(migration))?)))
     }
 

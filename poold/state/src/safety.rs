@@ -26,10 +26,12 @@ pub enum Rule {
     RecoveryEndsTransfers,
     /// A pool recovery adds the snapshots that it finds in the block stores to the pool state.
     RecoveryFindsSnapshots,
+    /// An armed migration is aborted only once its target is known not to run the guest.
+    AbortAwaitsProof,
 }
 
 impl Rule {
-    /// All safety rules.
+    /// The safety rules that the simulation of the whole pool covers.
     pub const ALL: [Self; 8] = [
         Self::CopyKeepsItsStore,
         Self::FlushedCopiesGoFirst,

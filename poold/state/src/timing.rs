@@ -30,7 +30,7 @@ pub struct Timing {
     pub vm_stop_ms: u64,
     /// Timeout of each short step of a migration: prepare, commit and activate.
     pub migration_step_ms: u64,
-    /// Timeout for copying a VM's memory in a migration.
+    /// Timeout for copying each 64 GiB of a VM's memory.
     pub migration_copy_ms: u64,
     /// Time that a host must be down before its replicas are rebuilt elsewhere; longer than a reboot takes.
     pub replica_replace_ms: u64,

@@ -85,6 +85,10 @@ pub enum VmRequest {
     StartOutgoing(v1::StartOutgoingRequest, Reply),
     /// Announces that the daemon is about to propose the migration's commit.
     CommitProposed(u64, Reply),
+    /// Lets the migration's source hand the guest over.
+    OfferHandover(v1::OfferHandoverRequest, Reply),
+    /// Gives an armed migration up, if that is still possible.
+    WithdrawMigration(u64, Reply),
     /// Delivers the migration's outcome as committed in the Raft log.
     Outcome(v1::MigrationOutcomeRequest, Reply),
     /// Resumes the VM on the migration source, after the pool has moved the VM back there following a committed
@@ -117,6 +121,8 @@ impl VmRequest {
             | Self::StartOutgoing(_, reply)
             | Self::SetDevices(_, reply)
             | Self::CommitProposed(_, reply)
+            | Self::OfferHandover(_, reply)
+            | Self::WithdrawMigration(_, reply)
             | Self::Outcome(_, reply)
             | Self::SaveMemory(_, reply)
             | Self::EndSave(reply)

@@ -108,6 +108,12 @@ impl Disk {
         json!({ "driver": "raw", "node-name": self.node_name(), "file": self.nbd_node_name(), "discard": "unmap" })
     }
 
+    /// Returns whether QEMU migrates the disk's interrupted requests.
+    #[must_use]
+    pub fn repeats_requests(&self) -> bool {
+        self.model == DiskModel::Virtio
+    }
+
     /// Returns the controller that the disk needs, which several disks may share.
     pub(super) fn controller(&self) -> Option<String> {
         let ahci = self.position / AHCI_PORTS;
@@ -144,9 +150,11 @@ impl Disk {
         };
         // Without a geometry QEMU reads the partition table, which a migration target can't do yet.
         let cylinders = (self.initial_size_bytes / (16 * 63 * 512)).clamp(2, 16_383);
+        // The export answers ENOSPC only to interrupt a request, which QEMU then keeps and repeats.
+        let on_error = if self.repeats_requests() { "enospc" } else { "report" };
         let common = json!({
             "id": self.id(), "drive": self.node_name(), "serial": self.serial, "bootindex": self.boot_index,
-            "cyls": cylinders, "heads": 16, "secs": 63, "werror": "report", "rerror": "report",
+            "cyls": cylinders, "heads": 16, "secs": 63, "werror": on_error, "rerror": on_error,
         });
         with(device, common)
     }

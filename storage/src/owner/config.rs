@@ -1,6 +1,7 @@
 //! Configuration, status and error types of a volume owner.
 
-use crate::types::EpochStart;
+use crate::types::{EpochStart, VolumeView};
+use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -28,6 +29,34 @@ pub struct VolumeConfig {
     pub min_isr: u32,
 }
 
+/// The state with which another process continues an owner's epoch.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Continuation {
+    /// The last write, which all members of the in-sync set have.
+    pub last: Sequence,
+    pub size: ByteCount,
+    pub view: VolumeView,
+}
+
+impl Continuation {
+    /// Brings the successor's configuration up to date. Returns `None` if it is for another epoch, or lacks a member.
+    #[must_use]
+    pub fn apply_to(&self, mut config: VolumeConfig) -> Option<VolumeConfig> {
+        let view = &self.view;
+        if config.isr_version < view.isr_version {
+            config.isr_version = view.isr_version;
+            config.replicas.iter_mut().for_each(|replica| replica.isr = None);
+            for member in &view.isr {
+                config.replicas.iter_mut().find(|it| it.store == member.store)?.isr =
+                    Some(member.incarnation.clone());
+            }
+        }
+        config.size = config.size.max(self.size);
+        config.epoch_history.clone_from(&view.epoch_history);
+        (config.epoch == view.epoch).then_some(config)
+    }
+}
+
 /// Address and in-sync status of one replica.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ReplicaEndpoint {
@@ -53,7 +82,7 @@ pub enum ReplicaRoute {
 pub enum ActivationStart {
     /// The previous owner's last write is unknown, so start after the newest write of any in-sync replica.
     Recover,
-    /// The previous owner handed the volume over, so the new epoch starts after its final write, `last`.
+    /// The previous owner handed the volume over, so writes continue after its final one, `last`.
     Handover { last: Sequence },
     /// Take the volume back after this owner has handed it over at sequence number `last`. `never` is the epoch of the
     /// intended new owner, which must not have been active and must never become so.
@@ -113,6 +142,8 @@ pub struct VolumeStatus {
     pub repairs: u64,
     /// Whether writes that were already issued are stalled because a replica has since run out of space.
     pub lacks_space: bool,
+    /// Whether the volume is inactive, and connected to all members of the in-sync set.
+    pub is_standing_by: bool,
 }
 
 /// Progress of a replica's resync.
@@ -142,6 +173,9 @@ pub enum VolumeError {
     /// An owner with a newer epoch has taken over the volume.
     #[error("the volume has a newer owner at epoch {epoch}")]
     Fenced { epoch: Epoch },
+    /// The volume can't be handed over within its epoch.
+    #[error("a change of the in-sync set has an unknown outcome")]
+    Unsettled,
     /// A replica's disk is full.
     #[error("no space left on a replica's disk")]
     NoSpace,

@@ -15,7 +15,8 @@ impl From<VolumeError> for ExportError {
             VolumeError::Fenced { .. }
             | VolumeError::Closed
             | VolumeError::NotActive
-            | VolumeError::Draining => Self::Shutdown,
+            | VolumeError::Draining
+            | VolumeError::Unsettled => Self::Shutdown,
             VolumeError::UnknownSnapshot { .. }
             | VolumeError::TooManySnapshots { .. }
             | VolumeError::NotEmpty => Self::Invalid,

@@ -26,8 +26,8 @@ mod task;
 mod tests;
 
 pub use config::{
-    ActivateError, ActivationStart, ReplicaEndpoint, ReplicaRoute, ResyncStatus, VolumeConfig, VolumeError,
-    VolumeState, VolumeStatus,
+    ActivateError, ActivationStart, Continuation, ReplicaEndpoint, ReplicaRoute, ResyncStatus, VolumeConfig,
+    VolumeError, VolumeState, VolumeStatus,
 };
 pub use faults::{ResyncObstacle, StalledResync, UnreadableBlocks, VolumeFaults};
 pub use features::Ranges;

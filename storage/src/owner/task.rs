@@ -1,6 +1,8 @@
 //! The task that drives an [`Owner`]: converts events into inputs and executes the outputs.
 
-use super::config::{ActivateError, ActivationStart, ResyncStatus, VolumeConfig, VolumeError, VolumeStatus};
+use super::config::{
+    ActivateError, ActivationStart, Continuation, ResyncStatus, VolumeConfig, VolumeError, VolumeStatus,
+};
 use super::core::{
     BlockQuery, Command, CommandId, Generation, Input, Output, Owner, QueryResult, Reply, TICK,
 };
@@ -73,6 +75,9 @@ pub enum Message {
     Drain {
         answer: Answer<Sequence, VolumeError>,
     },
+    HandOver {
+        answer: Answer<Continuation, VolumeError>,
+    },
     Resume,
     Unreadable {
         answer: Answer<Vec<BlockIndex>, VolumeError>,
@@ -90,6 +95,7 @@ enum Waiter {
     Op(Answer<Tail, VolumeError>),
     Query(Answer<QueryResult, VolumeError>),
     Drain(Answer<Sequence, VolumeError>),
+    HandOver(Answer<Continuation, VolumeError>),
 }
 
 impl Waiter {
@@ -102,6 +108,7 @@ impl Waiter {
             (Self::Op(answer), Reply::Operated(result)) => _ = answer.send(result),
             (Self::Query(answer), Reply::Queried(result)) => _ = answer.send(result),
             (Self::Drain(answer), Reply::Drained(result)) => _ = answer.send(result),
+            (Self::HandOver(answer), Reply::HandedOver(result)) => _ = answer.send(result),
             (_, reply) => unreachable!("{reply:?} answers another command"),
         }
     }
@@ -228,6 +235,7 @@ impl VolumeTask {
             }
             Message::Flush { answer } => (Command::Flush, Waiter::Done(answer), None),
             Message::Drain { answer } => (Command::Drain, Waiter::Drain(answer), None),
+            Message::HandOver { answer } => (Command::HandOver, Waiter::HandOver(answer), None),
             Message::Update { config } => return self.input(Command::Update { config }, None),
             Message::Resume => return self.input(Command::Resume, None),
             Message::Close { .. } | Message::Unreadable { .. } => unreachable!("the caller handles these"),

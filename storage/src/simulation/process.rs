@@ -9,7 +9,10 @@ use crate::hashed::HashedBlocks;
 use crate::limits::WINDOW_BYTES;
 use crate::owner::core::writes::WriteKind;
 use crate::owner::core::{Command, CommandId, Input, Output, Owner, Reply, TICK};
-use crate::owner::{ActivationStart, ReplicaEndpoint, ReplicaRoute, VolumeConfig, VolumeError, VolumeState};
+use crate::owner::{
+    ActivateError, ActivationStart, Continuation, ReplicaEndpoint, ReplicaRoute, VolumeConfig, VolumeError,
+    VolumeState,
+};
 use crate::types::{View, VolumeOp};
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -51,7 +54,11 @@ pub enum Pending {
     },
     Repair,
     Activate,
+    /// An activation in the middle of an epoch.
+    Continue,
     Drain,
+    /// A handover within the epoch, with the successor's configuration, which may be outdated by then.
+    HandOver(Box<VolumeConfig>),
 }
 
 /// Lifecycle state of a simulated owner process.
@@ -322,7 +329,15 @@ impl World {
             }
             (Pending::Repair, Reply::Done(Ok(()))) => self.stats.add("damaged block mended"),
             (Pending::Write, Reply::Done(Err(VolumeError::NoSpace))) => self.stats.add("write without space"),
-            (Pending::Activate, Reply::Activated(result)) => self.activated(id, result.is_ok()),
+            (Pending::Continue, Reply::Activated(Err(error @ ActivateError::Behind { .. }))) => {
+                self.check(Err(error.to_string()))
+            }
+            (Pending::Activate | Pending::Continue, Reply::Activated(result)) => {
+                self.activated(id, result.is_ok())
+            }
+            (Pending::HandOver(config), Reply::HandedOver(result)) => {
+                self.continue_epoch(id, *config, result.ok())
+            }
             (Pending::Drain, Reply::Drained(Ok(last))) => self.drained(id, last),
             (
                 _,
@@ -437,6 +452,10 @@ impl World {
             return;
         };
         process.role = Role::Leaving;
+        if self.random.percent(60) {
+            let config = Box::new(self.config(StoreId(0)));
+            return self.command(id, Command::HandOver, Some(Pending::HandOver(config)));
+        }
         self.command(id, Command::Drain, Some(Pending::Drain));
         // If no successor process has appeared after a random timeout, abort the handover and resume the guest.
         let patience = self.random.millis(500, 3_000);
@@ -474,6 +493,24 @@ impl World {
         if self.random.percent(50) {
             self.kill(id);
         }
+    }
+
+    /// Starts the successor of an owner that has closed itself. Frames of that owner may still be in the network.
+    fn continue_epoch(&mut self, id: ProcessId, config: VolumeConfig, continuation: Option<Continuation>) {
+        self.kill(id);
+        let Some((last, config)) = continuation.and_then(|it| Some((it.last, it.apply_to(config)?))) else {
+            return;
+        };
+        self.stats.add("epoch continued");
+        let homes: Vec<StoreId> = self.stores.keys().copied().collect();
+        let home = *self.random.pick(&homes);
+        let target = self.open(home);
+        self.processes.entry(target).and_modify(|process| process.epoch = config.epoch);
+        self.command(
+            target,
+            Command::Activate { config, start: ActivationStart::Handover { last } },
+            Some(Pending::Continue),
+        );
     }
 
     fn successor_of(&self, id: ProcessId) -> Option<ProcessId> {

@@ -76,7 +76,7 @@ impl World {
         let mut running = BTreeSet::new();
         for ((vm, epoch), machine) in &self.machines {
             assert!(
-                !machine.runs(now_ns) || running.insert(*vm),
+                !(machine.runs(now_ns) || machine.runs_without_disks(now_ns)) || running.insert(*vm),
                 "{vm} runs twice at {now:?}, also at epoch {epoch}"
             );
         }
@@ -93,6 +93,7 @@ impl World {
         let up = self.hosts.iter().filter(|(_, host)| host.down_since.is_none());
         for host in up.map(|(id, _)| *id).collect::<Vec<_>>() {
             self.extend_leases(host);
+            self.offer_handovers(host);
             let observed = self.observe(host);
             let mut actions = reconcile(&self.state, host, self.now_ms(), &observed);
             actions.extend(reconcile_vm_snapshots(&self.state, host));
@@ -125,6 +126,8 @@ impl World {
             certificate: Some(FINGERPRINT),
             migration: machine.part.as_ref().map(MigrationRole::observed),
             volumes: machine.volumes,
+            can_hand_over: true,
+            handover: machine.part.as_ref().and_then(MigrationRole::handover),
             error: machine.error.clone(),
             ..ObservedProcess::new(ProcessKey::vm(*vm, *epoch), machine.seen_state(now_ns))
         });
@@ -185,6 +188,7 @@ impl World {
                 self.tell_source(migration, SourceEvent::Outcome(migrate::Outcome::Aborted));
             }
             HostAction::ActivateIncoming { migration } => self.arrive(host, migration),
+            HostAction::WithdrawMigration { process, migration } => self.withdraw(process, migration),
             HostAction::TakeBack { migration } => self.take_back(host, migration),
             HostAction::SnapshotVm { process, snapshot } => {
                 if let Some(key) = key_of(process) {
@@ -202,6 +206,18 @@ impl World {
             | HostAction::CopySnapshot { .. }
             | HostAction::Scrub { .. }
             | HostAction::EndScrub { .. } => {}
+        }
+    }
+
+    fn withdraw(&mut self, process: ProcessKey, id: MigrationId) {
+        let now = migrate::moment::Moment(self.now);
+        match key_of(process).and_then(|key| self.machines.get_mut(&key)?.incoming(id)) {
+            // A target has no link until its source has started.
+            Some(part) if !self.links.contains_key(&id) => {
+                drop(part.target.handle(now, TargetEvent::Withdraw))
+            }
+            Some(_) => self.tell_target(id, TargetEvent::Withdraw),
+            None => self.tell_source(id, SourceEvent::Cancel),
         }
     }
 

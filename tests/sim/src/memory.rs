@@ -169,7 +169,7 @@ impl SourceVm for Memory {
     }
 
     /// Always fails: `World` pauses the guest itself, because draining the disks takes simulated time.
-    async fn pause_and_drain(&self) -> Result<PausedVm, VmError> {
+    async fn pause_and_drain(&self, _: migrate::PauseMode) -> Result<PausedVm, VmError> {
         Err(VmError::new("stop", "memory alone has nothing to stop"))
     }
 

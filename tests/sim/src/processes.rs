@@ -273,11 +273,11 @@ impl World {
     /// timed out.
     pub(crate) fn ask(&mut self, id: VolumeId, command: Command) -> Option<Reply> {
         let number = CommandId(self.fresh());
-        let epoch = self.processes.get(&id)?.epoch;
+        let opening = self.processes.get(&id)?.opening;
         self.queue.push_back((id, Input::Command { id: number, command }));
         self.run();
         let is_over = |world: &Self| {
-            let process = world.processes.get(&id).filter(|process| process.epoch == epoch);
+            let process = world.processes.get(&id).filter(|process| process.opening == opening);
             process.is_none_or(|process| process.replies.contains_key(&number))
         };
         if !self.wait_for_volume(id, is_over) {
@@ -288,7 +288,7 @@ impl World {
             }
             return None;
         }
-        let process = self.processes.get_mut(&id).filter(|process| process.epoch == epoch)?;
+        let process = self.processes.get_mut(&id).filter(|process| process.opening == opening)?;
         process.replies.remove(&number)
     }
 }

@@ -11,6 +11,7 @@ use migrate::target::{Target, TargetEvent, TargetSettings};
 use migrate::wire::{Kept, batch::Round};
 use migrate::{PAGE_BYTES, PageBitmap, Proof, SourcePhase, TargetPhase};
 use pool_state::command::LastSequence;
+use pool_state::reconcile::ObservedHandover;
 use pool_state::reconcile::{ObservedMigration, VolumesDigest};
 use sim_core::agenda::Ticket;
 use std::collections::{BTreeMap, BTreeSet};
@@ -60,6 +61,8 @@ pub struct Outgoing {
     pub last: Vec<LastSequence>,
     /// Whether the pool has handed the VM back to the migration source after the commit.
     pub takes_back: bool,
+    /// Whether the owners of the disks were asked to hand over.
+    pub is_closing: bool,
 }
 
 impl Outgoing {
@@ -69,13 +72,26 @@ impl Outgoing {
         let sent = TargetContents::new(hashes, VERSIONS * PAGE_BYTES);
         let (dirty, unsent, last_round) = (PageBitmap::new(PAGES), PageBitmap::new(PAGES), Round(0));
         let (last, takes_back) = (Vec::new(), false);
-        Self { migration, source, dirty, sent, unsent, last_round, writes_min, last, takes_back }
+        Self {
+            migration,
+            source,
+            dirty,
+            sent,
+            unsent,
+            last_round,
+            writes_min,
+            last,
+            takes_back,
+            is_closing: false,
+        }
     }
 }
 
 /// Progress of the target process of a migration.
 pub enum Stage {
     Receiving,
+    /// The guest runs without its disks.
+    AwaitingVolumes,
     /// The target is taking over the guest's disks.
     Activating,
     Resumed,
@@ -113,6 +129,19 @@ impl MigrationRole {
         }
     }
 
+    pub fn handover(&self) -> Option<ObservedHandover> {
+        let handover = match self {
+            Self::Source(part) => part.source.progress().handover?,
+            Self::Target(part) => part.target.handover()?.clone(),
+        };
+        let last = handover
+            .volumes
+            .last_sequences
+            .iter()
+            .map(|&(volume, sequence)| LastSequence { volume, sequence });
+        Some(ObservedHandover { phase: handover.phase, last_sequences: last.collect() })
+    }
+
     /// Returns the migration status that the process reports to its daemon.
     pub fn observed(&self) -> ObservedMigration {
         match self {
@@ -135,6 +164,7 @@ impl MigrationRole {
                 let (word, error) = match (&part.stage, &phase) {
                     (Stage::Failed(error), _) => ("failed", error.clone()),
                     (_, TargetPhase::Failed { failure }) => ("failed", failure.to_string()),
+                    (Stage::AwaitingVolumes, _) => ("ready", String::new()),
                     (Stage::Activating, _) => ("activating", String::new()),
                     (Stage::Receiving | Stage::Resumed, phase) => (phase.name(), String::new()),
                 };
@@ -185,6 +215,13 @@ impl Machine {
     /// Returns whether the guest is executing: started, not paused, and within its lease.
     pub fn runs(&self, now_ns: u64) -> bool {
         self.state == Some(ProcessState::Running) && !self.is_paused() && now_ns < self.deadline_ns
+    }
+
+    /// Returns whether the guest is executing after a handover, while its disk requests wait.
+    pub fn runs_without_disks(&self, now_ns: u64) -> bool {
+        self.state == Some(ProcessState::Incoming)
+            && now_ns < self.deadline_ns
+            && self.part.as_ref().and_then(MigrationRole::handover).is_some()
     }
 
     /// Returns whether the guest is paused for a migration or stalled on missing pages.

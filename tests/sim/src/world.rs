@@ -109,6 +109,8 @@ pub struct World {
     pub(crate) pending_power_cut: Option<HostId>,
     /// Number of migrations that were rolled back after their commit, so that the VM resumed on the source.
     pub(crate) taken_back: usize,
+    /// Number of guests that were resumed before their commit.
+    pub(crate) handed_over: usize,
     /// Number of migrations that completed in post-copy, with the guest already running.
     pub(crate) completed: usize,
     /// Total number of guest boots.
@@ -170,6 +172,7 @@ impl World {
             planned_fault: None,
             pending_power_cut: None,
             taken_back: 0,
+            handed_over: 0,
             completed: 0,
             boots: 0,
             last_poll: (0, Duration::ZERO),

@@ -121,7 +121,7 @@ fn a_vm_is_back_in_seconds_when_its_source_dies_before_the_pool_knows_that_it_ca
 #[ignore = "long: `cargo xtask test --long` runs it"]
 fn a_vm_runs_at_one_place_whatever_breaks_while_it_moves() {
     for victim in [Victim::Link, Victim::Source, Victim::Target] {
-        for messages in 0..30 {
+        for messages in 0..40 {
             let post_copy = Step::PostCopy { vm: 0, trouble: Some((messages, victim)) };
             for broken in [Step::BreakMigration { vm: 0, messages, victim }, post_copy] {
                 let mut world = play(&BEGINNING);
@@ -184,4 +184,19 @@ fn all_disks_of_a_vm_go_back_to_a_snapshot() {
         world.take(Step::Check { volume }).expect("it holds what the snapshot holds");
     }
     world.finish().expect("everything is there");
+}
+
+#[test]
+fn a_link_failure_at_any_message_of_a_handover_reboots_no_guest() {
+    let mut handed_over = 0;
+    for messages in 10..40 {
+        let mut world = play(&BEGINNING);
+        let broken = Step::BreakMigration { vm: 0, messages, victim: Victim::Link };
+        for step in [broken, WAIT, WAIT, WAIT, WRITE, Step::Check { volume: 0 }] {
+            world.take(step).unwrap_or_else(|error| panic!("{broken:?}: {step:?}: {error}"));
+        }
+        assert_eq!((world.hosts_of_vms().len(), world.boots()), (1, 1), "{broken:?}");
+        handed_over += world.vms_handed_over();
+    }
+    assert!((3..30).contains(&handed_over), "the failures did not surround the release: {handed_over}");
 }

@@ -43,6 +43,18 @@ words! {
     }
 }
 
+words! {
+    /// The progress of a handover, in which the guest changes hosts before the pool records that.
+    HandoverPhase {
+        /// The source has given the guest up for good, and its volumes have yet to follow.
+        Released = "released",
+        /// The target continues the volumes at the source's epochs.
+        Continued = "continued",
+        /// The target recovers the volumes at new epochs.
+        Reopened = "reopened",
+    }
+}
+
 /// Part of the error message that a migration's target reports when memory verification fails. The pool raises an alert
 /// when it finds this text, and also looks for it in errors that are already stored.
 pub const MEMORY_DIFFERS: &str = "memory differs from the source's";

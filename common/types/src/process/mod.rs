@@ -63,7 +63,7 @@ mod migration;
 
 pub use key::{ParseKeyError, ProcessKey, Subject};
 pub use memory::MemoryPhase;
-pub use migration::{MEMORY_DIFFERS, MigrationPart, SourcePhase, TargetPhase};
+pub use migration::{HandoverPhase, MEMORY_DIFFERS, MigrationPart, SourcePhase, TargetPhase};
 
 /// The lifecycle phase of a process. Only the process itself knows it; others see its [`ProcessState`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]

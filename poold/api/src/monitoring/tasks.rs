@@ -115,6 +115,12 @@ impl TaskService for TaskApi {
         let task = TaskId(id);
         let (_, state) =
             self.context.change(&principal, meta, Command::Pool(PoolCommand::CancelTask { task })).await?;
+        let state = match state.tasks.get(&task).map(|task| task.kind) {
+            Some(pool_state::state::TaskKind::VmMigrate { migration }) => {
+                crate::migration::await_abort(&self.context, state, migration).await?
+            }
+            _ => state,
+        };
         Ok(Response::new(views::task(&state, views::found(state.task(task))?)))
     }
 

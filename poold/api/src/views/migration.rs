@@ -20,6 +20,7 @@ pub fn migration(state: &PoolState, migration: &Migration) -> v1::Migration {
         error: migration.error.clone().unwrap_or_default(),
         policy: migration.options.policy.as_str().to_owned(),
         memory_bytes: memory,
+        handed_over: migration.handed_over().is_some(),
         task: migration.task.0,
         record: migration.record.as_ref().map(record),
         revision: state.revision,

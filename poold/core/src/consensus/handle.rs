@@ -439,6 +439,12 @@ impl Consensus {
             && step_down::can_lead(&self.raft, self.host.0, &self.clients, request, self.disk.sync()).await
     }
 
+    /// Returns how long the oldest pending write to the Raft log has waited for the disk.
+    #[must_use]
+    pub fn log_stall(&self) -> Duration {
+        self.log.stall().unwrap_or_default()
+    }
+
     /// Returns the longest sync of the Raft log since the last call.
     #[must_use]
     pub fn take_slowest_sync(&self) -> Duration {

@@ -229,6 +229,22 @@ impl Machine {
         self.call("CommitProposed", STATUS_TIMEOUT, client.commit_proposed(request)).await
     }
 
+    /// Lets a migration's target offer to take the guest over.
+    pub async fn offer_handover(
+        &self,
+        request: v1::OfferHandoverRequest,
+    ) -> Result<MachineStatus, MachineError> {
+        let mut client = self.client.clone();
+        self.call("OfferHandover", STATUS_TIMEOUT, client.offer_handover(request)).await
+    }
+
+    /// Asks the source or target to give the migration up.
+    pub async fn withdraw_migration(&self, migration: MigrationId) -> Result<MachineStatus, MachineError> {
+        let mut client = self.client.clone();
+        let request = v1::MigrationStepRequest { migration_id: migration.0 };
+        self.call("WithdrawMigration", STATUS_TIMEOUT, client.withdraw_migration(request)).await
+    }
+
     /// Tells the source or target the outcome of the migration.
     pub async fn migration_outcome(
         &self,

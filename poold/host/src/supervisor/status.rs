@@ -11,7 +11,7 @@ use poold_core::convert::container_status;
 use proto::{
     ByteCount, CertificateFingerprint, GuestExit, MacAddress, MigrationId, MigrationPart, ProcessState,
     Sequence, VolumeId,
-    process::{MemoryPhase, SourcePhase},
+    process::{HandoverPhase, MemoryPhase, SourcePhase},
     v1::{
         MachineStatus, MigrationRecord, MigrationState, NbdStatus, NicStatus, StoredMemoryStatus,
         VolumeSequence, VolumeStatus,
@@ -35,6 +35,8 @@ pub struct ProcessStatus {
     pub fenced_revision: Option<u64>,
     /// The certificate that the process presents to its migration peer.
     pub certificate: Option<CertificateFingerprint>,
+    /// Whether the process can be the source of an armed migration.
+    pub can_hand_over: bool,
     /// Status of the most recent migration in which the process was the source or the target.
     pub migration: Option<MigrationStatus>,
     /// Status of the process's volumes.
@@ -73,6 +75,8 @@ pub struct MigrationStatus {
     pub last_sequences: Vec<LastSequence>,
     /// The source's statistics of the migration.
     pub record: Option<MigrationRecord>,
+    /// Set once the source has released the guest.
+    pub handover: Option<HandoverPhase>,
 }
 
 impl From<MachineStatus> for ProcessStatus {
@@ -85,6 +89,7 @@ impl From<MachineStatus> for ProcessStatus {
             lease_deadline_ns: message.lease_deadline_boottime_ns,
             fenced_revision: message.fenced_revision,
             certificate: fingerprint(&message.certificate_sha256),
+            can_hand_over: message.can_hand_over,
             migration: message.migration.and_then(MigrationStatus::of_message),
             volumes: message.volumes,
             nbd: message.nbd,
@@ -132,6 +137,7 @@ impl MigrationStatus {
             error: message.error,
             last_sequences: message.last_sequences.iter().map(last).collect(),
             record: message.record,
+            handover: (!message.handover.is_empty()).then(|| HandoverPhase::of_word(&message.handover)),
         })
     }
 
@@ -145,7 +151,13 @@ impl ProcessStatus {
     /// Returns whether this status is older than `known`. Responses and streams can arrive out of order, but migration
     /// ids increase, a process never forgets its last migration, and phases only advance.
     pub(super) fn is_overtaken_by(&self, known: &Self) -> bool {
-        let rank = |migration: &MigrationStatus| (migration.id, migration.part.rank());
+        let rank = |migration: &MigrationStatus| {
+            (
+                migration.id,
+                migration.part.rank(),
+                migration.handover.map(|phase| phase != HandoverPhase::Released),
+            )
+        };
         match (&self.migration, &known.migration) {
             (Some(new), Some(known)) => rank(new) < rank(known),
             (None, Some(_)) => true,

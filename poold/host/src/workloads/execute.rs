@@ -142,6 +142,9 @@ impl Executor {
             HostAction::ResumeAfterAbort { migration } => {
                 self.tell_aborted(state.migration(*migration)?).await
             }
+            HostAction::WithdrawMigration { process, migration } => {
+                self.record_status(*process, self.machine(*process)?.withdraw_migration(*migration).await)
+            }
             HostAction::TakeBack { migration } => self.take_back(&state, state.migration(*migration)?).await,
             HostAction::ActivateIncoming { migration } => {
                 self.activate_incoming(&state, state.migration(*migration)?).await

@@ -4,6 +4,7 @@ use super::{attach::attachments, error::ActionError, execute::Executor, files::I
 use crate::check::RunName;
 use crate::images::ImageError;
 use crate::supervisor::{MachineError, ProcessError, Subject, status::fingerprint};
+use pool_state::state::VolumeHandover;
 use pool_state::{
     Command, PoolState,
     command::{LastSequence, MigrationCommand},
@@ -14,6 +15,7 @@ use pool_state::{
 use poold_core::{config::MemoryProof, consensus::ProposeError, context::ReportError};
 use proto::CpuFeatures;
 use proto::v1::{MigrationOutcomeRequest, ProcessorFeatures, StartOutgoingRequest, TakeBackRequest};
+use proto::{process::HandoverPhase, v1::VolumeSequence};
 
 /// The pool's decision on a migration.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -71,6 +73,7 @@ impl Executor {
         self.configure(state, &workload, key, &machine, files).await?;
         self.lease.pass_on(&self.context, &self.supervisor, key).await;
         let answer = machine.prepare_incoming(migration.id, source).await?;
+        self.offer_handover(state, migration).await;
         self.supervisor.poke(key);
         let fingerprint =
             fingerprint(&answer.certificate_sha256).ok_or_else(|| not_ready("certificate of the target"))?;
@@ -152,9 +155,8 @@ impl Executor {
         let request = MigrationOutcomeRequest {
             migration_id: migration.id.0,
             committed: outcome == Outcome::Committed,
-            volumes: Vec::new(),
             epoch: key.epoch.0,
-            paused: false,
+            ..MigrationOutcomeRequest::default()
         };
         self.record_status(key, self.machine(key)?.migration_outcome(request).await)
     }
@@ -189,15 +191,27 @@ impl Executor {
         migration: &Migration,
     ) -> Result<(), ActionError> {
         let (workload, key) = (migrating_workload(state, migration)?, migration.target_key());
+        let handover = match migration.handed_over() {
+            Some(VolumeHandover::Continued) => HandoverPhase::Continued.word(),
+            Some(VolumeHandover::Reopened) => HandoverPhase::Reopened.word(),
+            None => "",
+        };
+        let last =
+            migration.handed.iter().map(|it| VolumeSequence { volume_id: it.volume.0, sequence: it.last.0 });
         let request = MigrationOutcomeRequest {
             migration_id: migration.id.0,
             committed: true,
+            handover: handover.to_owned(),
+            last_sequences: last.collect(),
             volumes: attachments(state, &workload.volumes(), self.context.host),
             epoch: key.epoch.0,
             paused: workload.wanted == DesiredRunState::Paused,
         };
         self.record_status(key, self.machine(key)?.migration_outcome(request).await)?;
-        self.remember(key, VolumesDigest::of(state, &workload.volumes()));
+        // A process that has continued its volumes by itself ignores these attachments.
+        if migration.handover.is_none() {
+            self.remember(key, VolumesDigest::of(state, &workload.volumes()));
+        }
         Ok(())
     }
 }

@@ -13,6 +13,7 @@
 //! - [`execute`]: executes an action; [`migrations`] has the steps of a migration, [`suspend`] those of a suspend, and
 //!   [`volume_work`] the operations of volume owners.
 //! - [`attach`]: builds a process's configuration and volume attachments; [`container`] adds a container's settings.
+//! - [`offers`]: lets the sources of incoming migrations hand over before the commit.
 //! - [`files`]: gives a process its VM's images.
 //! - [`follow`]: streams migration status, so that no step during the downtime waits for a poll.
 //!
@@ -28,6 +29,7 @@ mod files;
 mod follow;
 mod migrations;
 mod observe;
+mod offers;
 mod schedule;
 mod suspend;
 mod trace;
@@ -63,6 +65,7 @@ pub async fn run(executor: Arc<Executor>) {
     if !context.caught_up().await {
         return;
     }
+    tokio::spawn(executor.clone().offer_handovers());
     let mut states = context.consensus.watch();
     let mut processes = executor.supervisor().changed();
     let schedule = Arc::new(Mutex::new(Schedule::default()));

@@ -1,6 +1,7 @@
 //! Converts a process's status into the input of `pool_state::reconcile`.
 
 use crate::supervisor::{MigrationStatus, ProcessEnd, ProcessKey, ProcessView};
+use pool_state::reconcile::ObservedHandover;
 use pool_state::{
     reconcile::{ObservedMigration, ObservedProcess, ObservedScrub, ObservedScrubState, VolumesDigest},
     state::{ScrubCounts, ScrubCursor},
@@ -31,6 +32,10 @@ pub fn present(process: &ProcessView, volumes: Option<VolumesDigest>, own: IpAdd
         guest_exit: status.guest_exit,
         error: status.error.clone(),
         certificate: status.certificate,
+        can_hand_over: status.can_hand_over,
+        handover: status.migration.as_ref().and_then(|it| {
+            Some(ObservedHandover { phase: it.handover?, last_sequences: it.last_sequences.clone() })
+        }),
         migration: status.migration.as_ref().map(migration),
         uri: status.nbd.as_ref().map(|nbd| uri_from_elsewhere(&nbd.uri, own)).unwrap_or_default(),
         volumes,

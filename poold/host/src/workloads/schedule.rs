@@ -163,6 +163,7 @@ fn rank(action: &HostAction) -> Rank {
         | HostAction::ActivateIncoming { .. }
         | HostAction::ResumeAfterAbort { .. }
         | HostAction::TakeBack { .. }
+        | HostAction::WithdrawMigration { .. }
         | HostAction::Pause { .. }
         | HostAction::Resume { .. }
         | HostAction::UpdateVolumes { .. }
@@ -191,6 +192,7 @@ pub fn slot_of(state: &PoolState, action: &HostAction) -> Option<Slot> {
         | HostAction::SaveMemory { process }
         | HostAction::EndSave { process }
         | HostAction::UseMemory { process }
+        | HostAction::WithdrawMigration { process, .. }
         | HostAction::SetDevices { process, .. }
         | HostAction::UpdateVolumes { process, .. } => Slot::Process(*process),
         HostAction::PrepareIncoming { migration } | HostAction::ActivateIncoming { migration } => {

@@ -54,6 +54,7 @@ fn subject(state: &PoolState, action: &HostAction) -> (Option<VmId>, Option<Task
         | HostAction::ReportCommitted { migration }
         | HostAction::ResumeAfterAbort { migration }
         | HostAction::ActivateIncoming { migration }
+        | HostAction::WithdrawMigration { migration, .. }
         | HostAction::TakeBack { migration } => of_migration(*migration),
         HostAction::SnapshotVm { snapshot, .. } => {
             let snapshot = state.vm_snapshots.get(snapshot);

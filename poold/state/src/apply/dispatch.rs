@@ -6,8 +6,8 @@ use super::{
 };
 use crate::{
     command::{
-        AlertCommand, Command, ImageCommand, MetadataCommand, NotificationCommand, PoolCommand,
-        TemplateCommand,
+        AlertCommand, Command, ImageCommand, MetadataCommand, MigrationCommand, NotificationCommand,
+        PoolCommand, TemplateCommand,
     },
     features::Feature,
     rejection::Rejection,
@@ -77,6 +77,11 @@ impl Command {
             Self::Volume(command) => volume::commands::volume_feature(command),
             Self::Unclaimed(command) => volume::commands::lost_found_feature(command),
             Self::Vm(command) => vm::commands::vm_feature(command),
+            Self::Migration(
+                MigrationCommand::MigrationArm { .. }
+                | MigrationCommand::MigrationHandedOver { .. }
+                | MigrationCommand::MigrationWithdraw { .. },
+            ) => Feature::Handover,
             Self::Migration(_) => Feature::Base,
             Self::Group(command) => placement::commands::group_feature(command),
             Self::Cluster(_) => Feature::Base,

@@ -1,7 +1,8 @@
 //! Commands for live migrations.
 
 use crate::state::{
-    CertificateFingerprint, MigrationCause, MigrationOptions, MigrationRecord, TargetEndpoint,
+    AbortProof, CertificateFingerprint, MigrationCause, MigrationOptions, MigrationRecord, TargetEndpoint,
+    VolumeHandover,
 };
 use serde::{Deserialize, Serialize};
 use types::{HostId, MigrationId, Sequence, VmId, VolumeId};
@@ -65,6 +66,17 @@ pub enum MigrationCommand {
         /// The reason for the migration, such as a host drain or a rebalance.
         cause: MigrationCause,
     },
+    /// Like `MigrationSourceReady`, from a source that can hand its guest over before the commit.
+    MigrationArm { migration: MigrationId, fingerprint: CertificateFingerprint },
+    /// Commits an armed migration whose source has given the guest up.
+    MigrationHandedOver {
+        migration: MigrationId,
+        volumes: VolumeHandover,
+        /// The source's volumes. Their sequence numbers count only if they are continued.
+        last_sequences: Vec<LastSequence>,
+    },
+    /// Aborts an armed migration.
+    MigrationWithdraw { migration: MigrationId, proof: AbortProof, reason: String },
 }
 
 /// The last sequence that a migration's source wrote to a volume.

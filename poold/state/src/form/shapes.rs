@@ -29,7 +29,8 @@ use crate::{
 use crate::{
     command::{ContainerCommand, NotificationCommand},
     state::{
-        ChannelTransport, ContainerHealth, ContainerPhase, Impairment, MailSecurity, Unfenced, WebhookFormat,
+        AbortProof, ChannelTransport, ContainerHealth, ContainerPhase, Handover, Impairment, MailSecurity,
+        Unfenced, VolumeHandover, WebhookFormat,
     },
 };
 use serde::{Serialize, de::DeserializeOwned};
@@ -184,6 +185,9 @@ fn shared() -> Shapes {
         SnapshotState,
         StartCause,
         StopMode,
+        AbortProof,
+        Handover,
+        VolumeHandover,
         TargetChoice,
         TaskKind,
         TaskState,

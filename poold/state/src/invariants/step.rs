@@ -3,7 +3,7 @@
 use super::Violation;
 use crate::{
     features::Feature,
-    state::{Migration, MigrationPhase, PoolState, Vm},
+    state::{Migration, MigrationPhase, PoolState, Vm, VolumeHandover},
 };
 use types::Epoch;
 
@@ -24,7 +24,12 @@ pub fn check_step(before: &PoolState, after: &PoolState) -> Result<(), Violation
     for old in before.volumes.values() {
         let Some(new) = after.volumes.get(&old.id) else { continue };
         check_epoch(old.id.to_string(), old.epoch, new.epoch)?;
-        if new.owner.is_some() && new.owner != old.owner && new.epoch == old.epoch {
+        let is_continued = || {
+            old.attached_to
+                .and_then(|vm| before.vms.get(&vm))
+                .is_some_and(|vm| continues_volumes(before, after, vm))
+        };
+        if new.owner.is_some() && new.owner != old.owner && new.epoch == old.epoch && !is_continued() {
             return Err(Violation::OwnerChangedWithoutEpoch { volume: old.id });
         }
         let changed = (&old.isr, &old.replicas) != (&new.isr, &new.replicas);
@@ -49,7 +54,7 @@ pub fn check_step(before: &PoolState, after: &PoolState) -> Result<(), Violation
 }
 
 fn check_disks_follow(before: &PoolState, after: &PoolState, old: &Vm, new: &Vm) -> Result<(), Violation> {
-    if old.epoch == new.epoch {
+    if old.epoch == new.epoch || continues_volumes(before, after, old) {
         return Ok(());
     }
     // When a VM's epoch changes, the volume epoch must rise for every disk that was open before or is open afterwards.
@@ -61,6 +66,12 @@ fn check_disks_follow(before: &PoolState, after: &PoolState, old: &Vm, new: &Vm)
         }
     }
     Ok(())
+}
+
+/// Returns whether this step records a handover whose source has closed the VM's volumes.
+fn continues_volumes(before: &PoolState, after: &PoolState, vm: &Vm) -> bool {
+    let migration = before.armed_migration(vm).and_then(|armed| after.migrations.get(&armed.id));
+    migration.and_then(Migration::handed_over) == Some(VolumeHandover::Continued)
 }
 
 fn check_epoch(object: String, before: Epoch, after: Epoch) -> Result<(), Violation> {

@@ -237,13 +237,18 @@ impl Draft {
         let restarts: Vec<Command> = cut_off
             .filter_map(|vm| Some((vm, self.state.disk_after_power_loss(vm)?.name.clone())))
             .map(|(vm, disk)| {
-                Command::Vm(VmCommand::RestartVm {
-                    vm: vm.id,
-                    expect_epoch: vm.epoch,
-                    cause: RestartCause::Failed {
-                        problem: format!("every in-sync replica of its disk {disk} had lost power"),
-                    },
-                })
+                let problem = format!("every in-sync replica of its disk {disk} had lost power");
+                match self.state.armed_migration(vm) {
+                    Some(armed) => {
+                        MigrationCommand::MigrationAbort { migration: armed.id, reason: problem }.into()
+                    }
+                    None => VmCommand::RestartVm {
+                        vm: vm.id,
+                        expect_epoch: vm.epoch,
+                        cause: RestartCause::Failed { problem },
+                    }
+                    .into(),
+                }
             })
             .collect();
         restarts.into_iter().for_each(|command| self.propose(command));

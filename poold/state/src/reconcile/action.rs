@@ -48,6 +48,8 @@ pub enum HostAction {
         /// The source's last write sequence number for each disk.
         last_sequences: Vec<LastSequence>,
     },
+    /// Ask the source or the target process to give an armed migration up.
+    WithdrawMigration { process: ProcessKey, migration: MigrationId },
     /// Tell the source VM process that the pool has committed the migration.
     ReportCommitted { migration: MigrationId },
     /// Tell the target process that the commit is applied, so that it activates the volumes and resumes the guest.

@@ -3,6 +3,7 @@
 
 use super::{
     action::{DestroyReason, HostAction},
+    handover::{self, abort_with},
     local::HostReconciler,
     observed::{ObservedMigration, ObservedProcess},
     reports,
@@ -10,7 +11,7 @@ use super::{
 use crate::{
     command::{Command, MigrationCommand},
     features::Feature,
-    state::{Desired, Migration, MigrationPhase, Vm},
+    state::{AbortProof, Desired, Migration, MigrationPhase, PoolState, Vm},
     workload::Workload,
 };
 use types::{
@@ -44,24 +45,29 @@ impl HostReconciler<'_> {
     pub(super) fn incoming(&self, migration: &Migration) -> Option<HostAction> {
         let id = migration.id;
         let preparing = migration.phase == MigrationPhase::Intent;
+        let ended = |reason| Some(abort_with(migration, AbortProof::TargetEnded, reason));
         let Some(process) = self.process(migration.target_key()) else {
             if !preparing {
-                return Some(abort(id, "the target's process vanished".to_owned()));
+                return ended("the target's process vanished".to_owned());
             }
             let may_prepare = migration.source_fingerprint.is_some() && self.is_up();
             return may_prepare.then_some(HostAction::PrepareIncoming { migration: id });
         };
+        if let Some(action) = handover::next(migration, process) {
+            return Some(action);
+        }
         let of_another = process.migration.as_ref().is_some_and(|seen| seen.id() != id);
         match &process.migration {
             // Remove a target process left over from an earlier migration attempt that used the same epochs.
             _ if of_another || (preparing && !process.is_live()) => Some(clear(process)),
             _ if !process.is_live() && !process.error.is_empty() => {
-                Some(abort(id, format!("the target's process ended: {}", process.error)))
+                ended(format!("the target's process ended: {}", process.error))
             }
-            _ if !process.is_live() => Some(abort(id, "the target's process ended".to_owned())),
+            _ if !process.is_live() => ended("the target's process ended".to_owned()),
+            _ if process.handover.is_some() => None,
             Some(ObservedMigration::Target { phase: TargetPhase::Failed, error, .. }) => {
                 // The cause may lie with the source, whose own report comes only after it has resumed the guest.
-                Some(abort(id, format!("the target reported: {error}")))
+                Some(abort_with(migration, AbortProof::Refused, format!("the target reported: {error}")))
             }
             _ => (preparing && self.is_up()).then_some(HostAction::PrepareIncoming { migration: id }),
         }
@@ -79,16 +85,23 @@ impl HostReconciler<'_> {
         let Some(ObservedMigration::Source { phase, error, last_sequences, .. }) =
             process.migration.as_ref().filter(|seen| seen.id() == id)
         else {
-            actions.extend(before_sending(migration, process));
+            actions.extend(before_sending(self.state, migration, process));
             return;
         };
+        if let Some(action) = handover::next(migration, process) {
+            return actions.push(action);
+        }
         let gave_up = matches!(phase, SourcePhase::Aborted | SourcePhase::Lost);
         if migration.phase == MigrationPhase::Prepared && !gave_up {
             actions.push(report(MigrationCommand::MigrationCopying { migration: id }));
         }
         match phase {
             SourcePhase::Aborted | SourcePhase::Lost => {
-                actions.push(abort(id, format!("the source gave up: {error}")));
+                actions.push(abort_with(
+                    migration,
+                    AbortProof::Refused,
+                    format!("the source gave up: {error}"),
+                ));
             }
             // Don't propose the commit until the disks' last sequence numbers are known. A VM process of an older
             // release reports them shortly after it reports the pause.
@@ -124,6 +137,8 @@ impl HostReconciler<'_> {
                 match phase {
                     // The source has only stopped waiting for the target. Its memory is needed if that host is down.
                     SourcePhase::Done if !arrived && !has_resumed => None,
+                    // A guest that was handed over resumes before its volumes are active.
+                    SourcePhase::Done if !arrived && migration.handover.is_some() => None,
                     SourcePhase::Done => {
                         let mut record = record.clone();
                         if let Some(record) = &mut record {
@@ -164,6 +179,10 @@ impl HostReconciler<'_> {
             return Some(HostAction::TakeBack { migration: *migration });
         }
         let under_way = vm.intent.is_some_and(|intent| intent.migration == *migration);
+        if !under_way && process.handover.is_some() {
+            let problem = "the target of its migration failed after the switchover".to_owned();
+            return Some(reports::failed(workload, vm, problem).into());
+        }
         let resolved = gave_up || matches!(phase, SourcePhase::Done | SourcePhase::Unknown);
         // The VM is still placed on this host at the same epoch, so the migration was not committed. This holds even if
         // the pool state no longer lists the migration.
@@ -262,6 +281,10 @@ impl ObservedProcess {
         self.state == Some(ProcessState::Incoming) || (self.state == Some(ProcessState::Paused) && receives)
     }
 
+    pub(super) fn has_failed_as_target(&self) -> bool {
+        self.target_phase() == Some(TargetPhase::Failed)
+    }
+
     fn target_phase(&self) -> Option<TargetPhase> {
         match self.migration {
             Some(ObservedMigration::Target { phase, .. }) => Some(phase),
@@ -271,12 +294,15 @@ impl ObservedProcess {
 }
 
 /// Returns the source host's next action for a migration that has not started sending yet.
-fn before_sending(migration: &Migration, process: &ObservedProcess) -> Option<HostAction> {
+fn before_sending(state: &PoolState, migration: &Migration, process: &ObservedProcess) -> Option<HostAction> {
     let id = migration.id;
     match (migration.phase, process.certificate) {
         (MigrationPhase::Intent, Some(fingerprint)) => {
             let is_news = migration.source_fingerprint != Some(fingerprint);
-            is_news.then(|| report(MigrationCommand::MigrationSourceReady { migration: id, fingerprint }))
+            is_news.then(|| match process.can_hand_over && state.has_feature(Feature::Handover) {
+                true => report(MigrationCommand::MigrationArm { migration: id, fingerprint }),
+                false => report(MigrationCommand::MigrationSourceReady { migration: id, fingerprint }),
+            })
         }
         (MigrationPhase::Intent, None) => None,
         (MigrationPhase::Prepared, _) => Some(HostAction::StartOutgoing { migration: id }),

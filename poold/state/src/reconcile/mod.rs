@@ -20,6 +20,7 @@
 //! - `action`, `observed`: the reconciler's outputs and inputs.
 //! - `placed`: logic common to VMs and volumes on this host. `migrations`: live migration of VMs. `reports`: the
 //!   commands that report each kind of workload.
+//! - `handover`: the steps in which an armed migration differs.
 //! - `hotplug`: hot-plug of disks, NICs and memory. `suspend`: saving guest memory to a volume and restoring it.
 //! - `volumes`: snapshots, scrubs and transfers, which a volume's owner carries out.
 //!
@@ -27,6 +28,7 @@
 //! dead process is restarted by an entry that raises the epoch, never by respawning it.
 
 mod action;
+mod handover;
 mod hotplug;
 mod local;
 mod migrations;
@@ -41,8 +43,8 @@ mod tests;
 
 pub use action::{DestroyReason, HostAction};
 pub use observed::{
-    DevicesDigest, ObservedMemory, ObservedMigration, ObservedProcess, ObservedScrub, ObservedScrubState,
-    VolumesDigest,
+    DevicesDigest, ObservedHandover, ObservedMemory, ObservedMigration, ObservedProcess, ObservedScrub,
+    ObservedScrubState, VolumesDigest,
 };
 pub use reports::{StartFailure, start_failed};
 pub use volumes::{reconcile_scrubs, reconcile_transfer_sessions, reconcile_vm_snapshots, reconcile_work};

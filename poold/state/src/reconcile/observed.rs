@@ -9,7 +9,7 @@ use crate::{
 };
 use types::{
     ByteCount, Epoch, GuestExit, MacAddress, MigrationId, ProcessKey, ProcessState, TaskId, VolumeId,
-    process::{MemoryPhase, SourcePhase, TargetPhase},
+    process::{HandoverPhase, MemoryPhase, SourcePhase, TargetPhase},
 };
 
 /// The status of one process, or of the directory that a dead process left behind.
@@ -53,6 +53,10 @@ pub struct ObservedProcess {
     pub devices: Option<DevicesDigest>,
     /// The last report of a container's agent.
     pub container: Option<ContainerStatus>,
+    /// Whether the process can be the source of an armed migration.
+    pub can_hand_over: bool,
+    /// The handover of `migration`, once the process has released or accepted the guest.
+    pub handover: Option<ObservedHandover>,
 }
 
 /// Progress of a process in saving or restoring guest memory.
@@ -89,6 +93,13 @@ pub enum ObservedMigration {
         /// Error message if the target failed; otherwise empty.
         error: String,
     },
+}
+
+/// A process's view of a handover.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ObservedHandover {
+    pub phase: HandoverPhase,
+    pub last_sequences: Vec<LastSequence>,
 }
 
 /// The status of a scrub, as reported by the volume's owner.
@@ -204,6 +215,8 @@ impl ObservedProcess {
             error: String::new(),
             certificate: None,
             migration: None,
+            can_hand_over: false,
+            handover: None,
             uri: String::new(),
             volumes: None,
             went_with_host: false,

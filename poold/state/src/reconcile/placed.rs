@@ -2,7 +2,7 @@
 
 use super::{
     action::{DestroyReason, HostAction},
-    hotplug,
+    handover, hotplug,
     local::HostReconciler,
     observed::{ObservedProcess, VolumesDigest},
     reports,
@@ -12,7 +12,7 @@ use crate::{
     state::TransferPurpose,
     workload::{DesiredRunState, Workload, WorkloadKind},
 };
-use types::{ProcessState, Subject};
+use types::{ProcessState, Subject, process::StopMode};
 
 impl HostReconciler<'_> {
     pub(super) fn placed(&self, workload: &Workload<'_>, actions: &mut Vec<HostAction>) {
@@ -26,6 +26,7 @@ impl HostReconciler<'_> {
             return;
         }
         if let DesiredRunState::Ended(mode) = workload.wanted
+            && !self.is_in_handover(workload, process)
             && !self.waits_for_start_order(workload)
         {
             actions.push(HostAction::Stop { process: process.key, mode });
@@ -88,8 +89,18 @@ impl HostReconciler<'_> {
         if left.is_none() && !workload.has_begun() && !matches!(workload.wanted, DesiredRunState::Ended(_)) {
             return self.start(workload);
         }
+        if let Some(migration) = workload.vm().and_then(|vm| self.state.armed_migration(vm)) {
+            return handover::without_source(migration);
+        }
         let back = self.lost_on_arrival(workload);
         Some(back.unwrap_or_else(|| reports::ended(self.state, workload, left)).into())
+    }
+
+    /// Returns whether a clean stop must wait, because the guest may have left or still lacks its disks.
+    fn is_in_handover(&self, workload: &Workload<'_>, process: &ObservedProcess) -> bool {
+        let is_armed = workload.vm().is_some_and(|vm| self.state.armed_migration(vm).is_some());
+        workload.wanted != DesiredRunState::Ended(StopMode::Kill)
+            && (is_armed || (process.handover.is_some() && process.is_arriving()))
     }
 
     fn start(&self, workload: &Workload<'_>) -> Option<HostAction> {

@@ -25,7 +25,7 @@ use crate::{
     rejection::Rejection,
     safety::Rule,
     state::{
-        Event, EventKind, HostState, IsrMember, PoolState, ReplicaInventory, StartCause,
+        AbortProof, Event, EventKind, HostState, IsrMember, PoolState, ReplicaInventory, StartCause,
         volume::inventory::{Differences, InventoryBaseline, StoreInventory},
     },
 };
@@ -375,6 +375,16 @@ impl RecoveryRun<'_> {
         for (migration, task) in running {
             let reason = "the pool was recovered after the loss of its quorum".to_owned();
             let now_ms = self.recovery.now_ms;
+            let withdraw = MigrationCommand::MigrationWithdraw {
+                migration,
+                proof: AbortProof::TargetEnded,
+                reason: reason.clone(),
+            };
+            if self.state.migrations.get(&migration).is_some_and(|it| it.is_armed())
+                && self.apply(withdraw.into(), now_ms).is_ok()
+            {
+                continue;
+            }
             // Abort the migration. That is rejected if it is already committed; in that case end it by expiring its
             // task.
             if self

@@ -56,6 +56,7 @@ pub use host::record::{
 };
 pub use index::Index;
 pub use metadata::{Labelled, Metadata, SetMember};
+pub use migration::handover::{AbortProof, Handover, VolumeHandover};
 pub use migration::record::{
     HandedVolume, Migration, MigrationCause, MigrationOptions, MigrationOutcome, MigrationPolicy,
     TargetChoice, TargetEndpoint,

@@ -430,6 +430,11 @@ impl Owner {
     pub fn is_quiet(&self) -> bool {
         self.acknowledged == self.writes.len()
     }
+
+    /// Returns whether no replica can still join the in-sync set through this owner.
+    pub fn is_settled(&self) -> bool {
+        self.joining.is_none()
+    }
 }
 
 impl Disks {

@@ -3,14 +3,19 @@
 use pool_state::{
     PoolState, Timing,
     lease::{HostLease, LeaseTable},
-    reconcile::{DevicesDigest, ObservedMemory, ObservedMigration, ObservedProcess, VolumesDigest},
+    reconcile::{
+        DevicesDigest, ObservedHandover, ObservedMemory, ObservedMigration, ObservedProcess, VolumesDigest,
+    },
     state::CertificateFingerprint,
 };
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
 };
-use types::{Epoch, HostId, ProcessKey, ProcessState, VmId, process::TargetPhase};
+use types::{
+    Epoch, HostId, ProcessKey, ProcessState, VmId,
+    process::{HandoverPhase, TargetPhase},
+};
 
 /// Identifies a VM process by its VM and epoch.
 pub type Key = (VmId, Epoch);
@@ -34,6 +39,8 @@ pub struct Process {
     pub memory: Option<ObservedMemory>,
     /// Whether the vCPUs are paused for saving or restoring memory.
     pub held_by_memory: bool,
+    /// Set once the process has released or accepted the guest.
+    pub handover: Option<HandoverPhase>,
 }
 
 impl Process {
@@ -49,12 +56,14 @@ impl Process {
             held_by_migration: false,
             memory: None,
             held_by_memory: false,
+            handover: None,
         }
     }
 
     /// Returns whether the process is executing guest code.
     pub fn executes(&self, now_ms: u64) -> bool {
-        self.state == Some(ProcessState::Running)
+        (self.state == Some(ProcessState::Running)
+            || (self.state == Some(ProcessState::Incoming) && self.handover.is_some()))
             && !self.operator_paused
             && !self.held_by_migration
             && !self.held_by_memory
@@ -142,6 +151,9 @@ impl Host {
             certificate: Some(CertificateFingerprint([7; 32])),
             migration: process.migration.clone(),
             volumes: process.digest,
+            // The other VMs stand for processes of an older release.
+            can_hand_over: !(vm.0 + epoch.0).is_multiple_of(4),
+            handover: process.handover.map(|phase| ObservedHandover { phase, last_sequences: Vec::new() }),
             devices: process.devices,
             stored: process.memory.clone(),
             ..ObservedProcess::new(ProcessKey::vm(vm, epoch), process.seen_state())
@@ -173,6 +185,9 @@ impl Host {
 
     /// Sets the migration phase of a target process on this host.
     pub fn target_phase(&mut self, key: Key, phase: TargetPhase) {
+        if let Some(process) = self.processes.get_mut(&key) {
+            process.held_by_migration |= phase == TargetPhase::Failed;
+        }
         if let Some(ObservedMigration::Target { phase: seen, .. }) =
             self.processes.get_mut(&key).and_then(|process| process.migration.as_mut())
         {

@@ -121,3 +121,10 @@ fn every_history_keeps_the_invariants_and_comes_to_rest() {
         seeds.start
     );
 }
+
+#[cfg(feature = "simulation")]
+#[test]
+fn aborting_an_armed_migration_without_proof_runs_a_vm_twice() {
+    let runs_twice = |seed| play(seed).is_err_and(|violation| violation.contains("I1"));
+    assert!(pool_state::safety::Rule::AbortAwaitsProof.taken_out(|| (0..10 * SEEDS).any(runs_twice)));
+}

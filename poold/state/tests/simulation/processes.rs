@@ -8,6 +8,7 @@ use pool_state::{
     reconcile::{HostAction, ObservedMigration},
     state::{TargetEndpoint, Vm},
 };
+use types::process::HandoverPhase;
 use types::{
     CertificateFingerprint, MigrationId, ProcessKey, ProcessState, Sequence, Subject,
     process::{MemoryPhase, SourcePhase, TargetPhase},
@@ -65,6 +66,9 @@ impl World {
             HostAction::SaveMemory { process } => self.save_memory(host, &state, vm_key(process)),
             HostAction::EndSave { process } => self.end_save(host, vm_key(process)),
             HostAction::UseMemory { process } => self.use_memory(host, vm_key(process)),
+            HostAction::WithdrawMigration { process, migration } => {
+                self.withdraw(host, vm_key(process), migration)
+            }
             HostAction::TakeBack { migration } => self.take_back(host, &state, migration),
         }
     }
@@ -176,6 +180,7 @@ impl World {
             return;
         }
         process.migration = Some(source_of(id, SourcePhase::Copying));
+        process.handover = None;
         let delay = self.rng.range(200, 3_000);
         self.after(delay, Event::Copied { host, boot, key });
     }
@@ -192,13 +197,18 @@ impl World {
         }
         let reaches = !self.hosts[host].cut && !self.hosts[target].cut && self.hosts[target].power;
         let listens = self.hosts[target].processes.get(&there).is_some_and(|process| {
-            process.state == Some(ProcessState::Incoming)
+            !process.held_by_migration
+                && process.state == Some(ProcessState::Incoming)
                 && process.migration.as_ref().is_some_and(|seen| seen.id() == id)
         });
         let ok = reaches && listens;
         if ok {
             self.hosts[target].target_phase(there, TargetPhase::Ready);
             self.hosts[target].dirty = true;
+            let known = &self.hosts[target].state;
+            if known.migrations.get(&id).is_some_and(|it| known.allows_handover(it)) && self.rng.percent(70) {
+                return self.hand_over(id, (host, key), (target, there));
+            }
         }
         let phase = if ok { SourcePhase::Paused } else { SourcePhase::Aborted };
         let boot = self.hosts[host].boot;
@@ -207,6 +217,51 @@ impl World {
             process.migration = Some(source_of(id, phase));
         }
         self.after(DOWNTIME_MAX_MS, Event::DowntimeExpired { host, boot, key });
+    }
+
+    /// Releases the guest. Either of the source's two messages may be lost, and an operator may cancel just too late.
+    fn hand_over(&mut self, id: MigrationId, source: (usize, Key), target: (usize, Key)) {
+        let owner = self.owners.remove(&source).filter(|owner| owner.is_settled() && self.rng.percent(80));
+        let phase = if owner.is_some() { HandoverPhase::Continued } else { HandoverPhase::Reopened };
+        if let Some(process) = self.hosts[source.0].processes.get_mut(&source.1) {
+            (process.held_by_migration, process.handover) = (true, Some(phase));
+            process.migration = Some(source_of(id, SourcePhase::Done));
+        }
+        if self.has_faults && self.rng.percent(30) {
+            self.commit(MigrationCommand::CancelMigration { migration: id }.into());
+        }
+        let Some(process) =
+            self.hosts[target.0].processes.get_mut(&target.1).filter(|_| self.rng.percent(85))
+        else {
+            return;
+        };
+        process.handover = Some(HandoverPhase::Reopened);
+        if let Some(owner) = owner.filter(|_| self.rng.percent(80)) {
+            (process.state, process.handover) = (Some(ProcessState::Running), Some(phase));
+            self.hosts[target.0].target_phase(target.1, TargetPhase::Resumed);
+            self.owners.insert(target, owner);
+        }
+        // The target's daemon may be the last to learn of the outcome.
+        if self.has_faults && self.rng.percent(20) {
+            self.hosts[target.0].stalled_until_ms = self.now_ms + self.rng.range(500, 5_000);
+        }
+    }
+
+    fn withdraw(&mut self, host: usize, key: Key, id: MigrationId) {
+        let Some(process) = self.hosts[host].processes.get_mut(&key).filter(|it| it.handover.is_none())
+        else {
+            return;
+        };
+        match process.migration.as_ref().filter(|seen| seen.id() == id) {
+            Some(ObservedMigration::Source { phase: SourcePhase::Copying | SourcePhase::Paused, .. }) => {
+                process.held_by_migration = false;
+                process.migration = Some(source_of(id, SourcePhase::Aborted));
+            }
+            Some(ObservedMigration::Target {
+                phase: TargetPhase::Listening | TargetPhase::Ready, ..
+            }) => self.hosts[host].target_phase(key, TargetPhase::Failed),
+            _ => {}
+        }
     }
 
     pub fn blackout(&mut self, host: usize, key: Key) {
@@ -244,7 +299,11 @@ impl World {
 
     fn set_source(&mut self, host: usize, state: &PoolState, id: MigrationId, phase: SourcePhase) {
         let Some(migration) = state.migrations.get(&id) else { return };
-        if let Some(process) = self.hosts[host].processes.get_mut(&vm_key(migration.source_key())) {
+        if let Some(process) = self.hosts[host]
+            .processes
+            .get_mut(&vm_key(migration.source_key()))
+            .filter(|it| it.handover.is_none())
+        {
             // Keep the guest paused on the source unless the migration was aborted.
             process.held_by_migration = phase != SourcePhase::Aborted;
             process.migration = Some(source_of(id, phase));
@@ -255,6 +314,9 @@ impl World {
         let Some(migration) = state.migrations.get(&id) else { return };
         let key = vm_key(migration.target_key());
         let boot = self.hosts[host].boot;
+        if self.hosts[host].processes.get(&key).is_some_and(|it| it.held_by_migration) {
+            return;
+        }
         self.hosts[host].target_phase(key, TargetPhase::Activating);
         let delay = self.rng.range(5, 200);
         self.after(delay, Event::Activated { host, boot, key });

@@ -229,6 +229,13 @@ impl Case<'_> {
             self.cancel()?;
         }
         let id = self.migration()?;
+        if wanted == "released" {
+            return self.wait("the source has released the guest", |world| {
+                let mut processes = world.hosts.iter().flat_map(|host| host.processes.values());
+                processes.any(|process| process.handover.is_some())
+                    || world.committed.migrations.get(&id).is_none_or(|it| !it.is_running())
+            });
+        }
         let wanted_phase = match wanted {
             "intent" => MigrationPhase::Intent,
             "prepared" => MigrationPhase::Prepared,
@@ -239,14 +246,14 @@ impl Case<'_> {
             _ => return unsuited(format!("phase {wanted}")),
         };
         self.wait(&format!("the migration is {wanted}"), |world| {
-            world.committed.migrations.get(&id).is_none_or(|it| it.phase >= wanted_phase)
+            world.committed.migrations.get(&id).is_none_or(|it| it.phase >= wanted_phase || !it.is_running())
         })
     }
 
     fn migration_ends(&mut self, value: &Value) -> Played {
         let id = self.migration()?;
         self.wait("the migration ends", |world| {
-            world.committed.migrations.get(&id).is_none_or(|it| it.phase >= MigrationPhase::Done)
+            world.committed.migrations.get(&id).is_none_or(|it| !it.is_running())
         })?;
         let done =
             self.world.committed.migrations.get(&id).is_some_and(|it| it.phase == MigrationPhase::Done);

@@ -4,7 +4,7 @@ use super::Engine;
 use super::suspend::save::Saver;
 use crate::frame::fence::SharedGate;
 use crate::volumes::{LastSequences, VolumeSet};
-use migrate::{Identity, SourceConfig, SourceHandle, SpawnError, VmError};
+use migrate::{Identity, PauseMode, SourceConfig, SourceHandle, SpawnError, VmError};
 use proto::{CpuFeatures, MigrationId};
 use std::fs::File;
 use std::sync::Arc;
@@ -73,8 +73,15 @@ impl Departure {
         bus.map_err(|_| VmError::new("stop", "its devices are being changed"))
     }
 
-    /// Makes all writes durable and returns the last one of each volume.
-    pub(super) async fn drain_volumes(&self) -> Result<LastSequences, VmError> {
+    /// Returns the last write of each volume. Without a handover, it first makes all writes durable.
+    pub(super) async fn drain_volumes(&self, mode: PauseMode) -> Result<LastSequences, VmError> {
+        if mode == PauseMode::Handover {
+            // A write that waits for space can't be settled, and after the release there is no way back.
+            if self.volumes.watch().iter().any(|status| status.borrow().lacks_space) {
+                return Err(VmError::new("drain its volumes", "a write is waiting for space"));
+            }
+            return Ok(self.volumes.acknowledged());
+        }
         tokio::time::timeout(DRAIN_TIMEOUT, self.volumes.drain())
             .await
             .map_err(|error| VmError::new("drain its volumes", error))?

@@ -186,6 +186,20 @@ impl machine_server::Machine for MachineService {
         self.ask_vm(|reply| VmRequest::CommitProposed(request.get_ref().migration_id, reply)).await
     }
 
+    async fn offer_handover(
+        &self,
+        request: tonic::Request<v1::OfferHandoverRequest>,
+    ) -> Result<Response<v1::MachineStatus>, Status> {
+        self.ask_vm(|reply| VmRequest::OfferHandover(request.into_inner(), reply)).await
+    }
+
+    async fn withdraw_migration(
+        &self,
+        request: tonic::Request<v1::MigrationStepRequest>,
+    ) -> Result<Response<v1::MachineStatus>, Status> {
+        self.ask_vm(|reply| VmRequest::WithdrawMigration(request.get_ref().migration_id, reply)).await
+    }
+
     async fn migration_outcome(
         &self,
         request: tonic::Request<v1::MigrationOutcomeRequest>,

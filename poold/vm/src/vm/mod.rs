@@ -76,6 +76,8 @@ pub enum Event {
     Prepared(Result<PreparedTarget, Refusal>),
     /// The partly received VM of an aborted incoming migration has been discarded, so the process can end.
     IncomingDiscarded(Reply),
+    /// Result of resuming a guest that was handed over ahead of its volumes.
+    ReleasedGuestResumed(Result<(), String>),
     /// Result of taking over the volumes and resuming the VM after an incoming migration.
     Activated(Result<(), String>),
     /// Result of taking the volumes back and resuming the VM on the migration's source.
@@ -309,6 +311,11 @@ impl Workload for Process {
             }
             VmRequest::SetDevices(request, reply) => self.set_devices(&request, reply),
             VmRequest::CommitProposed(migration, reply) => self.commit_proposed(migration, reply),
+            VmRequest::OfferHandover(request, reply) => {
+                let done = self.offer_handover(&request);
+                self.answer(reply, done);
+            }
+            VmRequest::WithdrawMigration(migration, reply) => self.withdraw_migration(migration, reply),
             VmRequest::Outcome(request, reply) => self.outcome(request, reply),
             VmRequest::TakeBack(request, reply) => self.take_back(&request, reply),
             VmRequest::KeepMemory(migration, answer) => self.keep_memory(migration, answer),
@@ -334,7 +341,11 @@ impl Workload for Process {
             Event::Common(event) => self.handle_common_event(event),
             Event::GuestEnded(exit) => self.guest_ended(exit),
             Event::GuestQuiesced(exit) => self.on_guest_quiesced(exit),
-            Event::MigrationProgressed => self.on_migration_progress(),
+            Event::MigrationProgressed => {
+                self.advance_handover();
+                self.on_migration_progress();
+            }
+            Event::ReleasedGuestResumed(resumed) => self.released_guest_resumed(resumed),
             Event::MemoryProgressed => self.on_memory_progress(),
             Event::MemoryUsed(reply, used) => self.memory_used(reply, used),
             Event::DevicesSet(at_work, reply, done) => self.devices_set(&at_work, reply, done),

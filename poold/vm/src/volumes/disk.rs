@@ -13,6 +13,36 @@ use std::future::Future;
 use std::sync::Arc;
 use storage::log::disk::filled_by;
 use storage::owner::{VolumeError, VolumeHandle};
+use tokio::sync::watch;
+
+/// Holds back or interrupts the requests of one disk during a handover.
+#[derive(Default)]
+pub struct RequestControl {
+    pub(super) is_held: watch::Sender<bool>,
+    interrupts: watch::Sender<()>,
+}
+
+impl RequestControl {
+    pub(super) fn interrupt(&self) {
+        self.interrupts.send_replace(());
+    }
+
+    /// Wraps a request. An interrupt drops it, so that any part that has not reached the owner never does.
+    fn guard<T, F>(&self, request: F) -> impl Future<Output = Result<T, BlockError>> + use<T, F>
+    where
+        F: Future<Output = Result<T, VolumeError>>,
+    {
+        let (mut is_held, mut interrupts) = (self.is_held.subscribe(), self.interrupts.subscribe());
+        async move {
+            let _ = is_held.wait_for(|is_held| !is_held).await;
+            tokio::select! {
+                biased;
+                result = request => result.map_err(block_error),
+                Ok(()) = interrupts.changed() => Err(BlockError::Interrupted),
+            }
+        }
+    }
+}
 
 /// Backend that serves one VM disk from a volume.
 pub struct VolumeDisk {
@@ -20,6 +50,7 @@ pub struct VolumeDisk {
     limiter: Arc<SharedLimiter>,
     snapshot_barrier: SnapshotBarrier,
     runtime: VolumeRuntime,
+    requests: Arc<RequestControl>,
 }
 
 /// Whether a request reads or modifies the volume.
@@ -36,8 +67,9 @@ impl VolumeDisk {
         limiter: Arc<SharedLimiter>,
         snapshot_barrier: SnapshotBarrier,
         runtime: VolumeRuntime,
+        requests: Arc<RequestControl>,
     ) -> Self {
-        Self { volume, limiter, snapshot_barrier, runtime }
+        Self { volume, limiter, snapshot_barrier, runtime, requests }
     }
 
     /// Runs a request of `bytes` bytes once the I/O limits allow it. Writes also wait at the snapshot barrier.
@@ -52,7 +84,7 @@ impl VolumeDisk {
     {
         let request = request(self.volume.clone());
         let (limiter, snapshot_barrier) = (self.limiter.clone(), self.snapshot_barrier.clone());
-        self.runtime.spawn(async move {
+        let request = self.requests.guard(async move {
             limiter.admit(bytes).await;
             let passing = match access {
                 Access::Reads => None,
@@ -61,8 +93,9 @@ impl VolumeDisk {
             let result = request.await;
             // Leave the snapshot barrier before the guest sees the completion and sends its next request.
             drop(passing);
-            done(result.map_err(block_error));
+            result
         });
+        self.runtime.spawn(async move { done(request.await) });
     }
 }
 
@@ -93,7 +126,12 @@ impl BlockBackend for VolumeDisk {
         PACER.note_flush();
         let volume = self.volume.clone();
         // Flushes bypass the I/O limits, because a limit must not make data less safe.
-        self.runtime.spawn(async move { done(volume.flush().await.map_err(block_error)) });
+        let flush = self.requests.guard(async move { volume.flush().await });
+        self.runtime.spawn(async move { done(flush.await) });
+    }
+
+    fn interrupt(&self) {
+        self.requests.interrupt();
     }
 
     fn discard(&self, offset: u64, len: u64, done: BlockCompletion<()>) {

@@ -5,6 +5,7 @@
 //! - [`content`]: import and export of a whole volume. [`inspect`]: whether a volume boots. [`snapshots`]: operations
 //!   ordered with the writes. [`scrub`]: replica checks.
 //! - [`damage`]: blocks that no replica can read. [`export_range`]: reads that can skip such blocks.
+//! - [`handover`]: the volumes of a guest that has already changed hosts.
 //! - [`barrier`]: snapshots of all of a VM's volumes at one instant. [`pacing`]: reads that give way to the guest.
 
 pub mod attachment;
@@ -13,6 +14,7 @@ pub mod content;
 pub mod damage;
 mod disk;
 pub mod export_range;
+mod handover;
 pub mod inspect;
 pub mod pacing;
 pub mod rate_limit;
@@ -80,6 +82,7 @@ struct Disk {
     limiter: Arc<SharedLimiter>,
     /// Runtime on which the volume's tasks run.
     runtime: VolumeRuntime,
+    requests: Arc<disk::RequestControl>,
 }
 
 /// The volumes of a process. Clones share the volume handles but have their own copy of the attachments.
@@ -128,7 +131,7 @@ impl VolumeSet {
                 VolumeHandle::open(attachment.volume_config(&replica_socket))
             };
             let limiter = Arc::new(SharedLimiter::new(attachment.limits));
-            Disk { attachment: attachment.clone(), handle, limiter, runtime }
+            Disk { attachment: attachment.clone(), handle, limiter, runtime, requests: Arc::default() }
         };
         Self { disks: attachments.iter().map(open).collect(), snapshot_barrier, replica_socket }
     }
@@ -179,6 +182,7 @@ impl VolumeSet {
                 limiter,
                 self.snapshot_barrier.clone(),
                 disk.runtime.clone(),
+                disk.requests.clone(),
             ));
             DiskBackend { name: disk.attachment.name.clone(), backend, runtime: Handle::clone(&disk.runtime) }
         };

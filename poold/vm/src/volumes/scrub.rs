@@ -7,7 +7,7 @@ use proto::{BlockIndex, HostId, StoreId, v1};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
-use storage::owner::{ScrubCursor, ScrubOptions, ScrubProgress, VolumeHandle};
+use storage::owner::{ScrubCursor, ScrubOptions, ScrubProgress, VolumeError, VolumeHandle};
 use tokio_util::task::AbortOnDropHandle;
 
 /// Number of bytes that a scrub checks between two pauses.
@@ -58,6 +58,8 @@ impl Job {
                     put(&mut status, now, begun);
                     "done".clone_into(&mut status.state);
                 }
+                // The next owner continues the scrub, possibly within this epoch.
+                Err(VolumeError::Closed) => return,
                 Err(error) => {
                     status.error = error.to_string();
                     "failed".clone_into(&mut status.state);

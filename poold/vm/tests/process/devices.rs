@@ -83,6 +83,7 @@ async fn a_guest_whose_disk_was_just_pulled_moves_without_it() {
         volumes: Vec::new(),
         epoch: 2,
         paused: false,
+        ..Default::default()
     };
     here.migration_outcome(outcome.clone()).await.unwrap();
     there.migration_outcome(outcome).await.unwrap();

@@ -2,6 +2,7 @@
 
 mod agent;
 mod devices;
+mod handover;
 mod machine;
 mod migration;
 mod nbd;

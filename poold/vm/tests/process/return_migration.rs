@@ -87,6 +87,7 @@ async fn come_back(pair: &Pair, back: &VmProcess, outgoing: v1::StartOutgoingReq
             volumes: vec![pair.host.attachment()],
             epoch: 3,
             paused: false,
+            ..Default::default()
         }
     })
     .await;

@@ -271,7 +271,6 @@ impl Host {
 
     /// Creates the directory of a VM process, and returns it with the command that starts the process.
     pub fn command(&self, name: &str) -> (Command, PathBuf) {
-        skip::require(skip::Need::Kvm);
         let directory = self.root.path().join(name);
         std::fs::create_dir_all(&directory).unwrap();
         std::fs::copy(probe(), directory.join("kernel")).unwrap();
@@ -285,6 +284,7 @@ impl Host {
 
     /// Like `spawn`, optionally passing a retained memory image and its index.
     pub async fn spawn_with(&self, name: &str, kept: Option<[File; 2]>) -> VmProcess {
+        skip::require(skip::Need::Kvm);
         let (mut command, directory) = self.command(name);
         if let Some(files) = &kept {
             let [memory, index] = files.each_ref().map(File::as_raw_fd);

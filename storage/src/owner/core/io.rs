@@ -1,7 +1,9 @@
 //! Inputs and outputs of the owner state machine.
 
 use crate::hashed::HashedBlocks;
-use crate::owner::config::{ActivateError, ActivationStart, ReplicaRoute, VolumeConfig, VolumeError};
+use crate::owner::config::{
+    ActivateError, ActivationStart, Continuation, ReplicaRoute, VolumeConfig, VolumeError,
+};
 use crate::types::{Lineage, Tail, View, VolumeOp};
 use crate::wire::{Request, Response};
 use bytes::Bytes;
@@ -55,6 +57,8 @@ pub enum Command {
     Drain,
     /// Makes the owner accept writes again after a `Drain` command stopped them. Has no reply.
     Resume,
+    /// Rejects new writes, waits for the pending ones and closes the volume. Answered by `Reply::HandedOver`.
+    HandOver,
     /// Closes the volume and fails all pending commands. Has no reply itself.
     Close,
 }
@@ -116,4 +120,6 @@ pub enum Reply {
     Queried(Result<QueryResult, VolumeError>),
     /// Result of a `Drain` command: the sequence number of this owner's last write.
     Drained(Result<Sequence, VolumeError>),
+    /// Result of a `HandOver` command.
+    HandedOver(Result<Continuation, VolumeError>),
 }

@@ -13,7 +13,7 @@
 //! - [`activation`]: taking over a volume. [`writes`]: writes, flushes, acknowledgement and drain.
 //! - [`reads`]: reads. [`members`]: membership of the in-sync set, and proposals to change it.
 //! - [`flush_prediction`]: predicting the next flush. [`slowness`]: detecting members that delay all writes.
-//! - [`slow_members`]: their eviction and probation.
+//! - [`slow_members`]: their eviction and probation. [`handover`]: passing the volume on within its epoch.
 //! - [`resync`], [`syncing`], [`copy_queue`]: resync of a replica.
 //! - [`snapshots`]: snapshot operations, block queries and repairs.
 //! - [`timeouts`]: timeouts of reads and queries. [`unreadable`]: blocks that are damaged on all replicas.
@@ -27,6 +27,7 @@ mod activation;
 mod attach;
 mod copy_queue;
 mod flush_prediction;
+mod handover;
 mod io;
 mod lag;
 mod members;
@@ -176,6 +177,7 @@ impl Owner {
             Command::Repair { store, first, data } => self.repair(store, first, data, Some(id)),
             Command::Flush => self.flush(id),
             Command::Drain => self.drain(id),
+            Command::HandOver => self.hand_over(id),
             Command::Resume => self.resume(),
             Command::Close => {
                 self.end(State::Closed, &VolumeError::Closed, &ActivateError::Closed);
@@ -211,6 +213,7 @@ impl Owner {
         self.acknowledge();
         self.flush_peers();
         self.finish_drain();
+        self.finish_handover();
         self.begin_resyncs();
         self.advance_resyncs();
         self.drop_strays();

@@ -39,6 +39,10 @@ impl Owner {
             damaged_reads,
             repairs,
             lacks_space: self.lacks_space(),
+            is_standing_by: state == VolumeState::Inactive
+                && self.config.replicas.iter().all(|it| {
+                    it.isr.is_none() || self.peers.get(&it.store).and_then(Peer::generation).is_some()
+                }),
         }
     }
 }

@@ -107,7 +107,13 @@ pub struct Active {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Drain {
     No,
-    InProgress { id: CommandId },
+    InProgress {
+        id: CommandId,
+    },
+    /// The owner closes when the writes are complete. This can't be undone.
+    HandingOver {
+        id: CommandId,
+    },
     Done,
 }
 
@@ -123,9 +129,11 @@ enum Space {
 
 impl Active {
     pub fn new(view: VolumeView, last: Sequence, lineage: Lineage) -> Self {
+        // An owner that continues an epoch starts in its middle.
+        let recorded = view.epoch_history.iter().find(|it| it.epoch == view.epoch).and_then(|it| it.start);
         Self {
             view,
-            start: last.next(),
+            start: recorded.unwrap_or(last.next()),
             issued: last,
             acknowledged: Owner::initial_progress(last),
             in_flight: VecDeque::new(),
@@ -149,13 +157,17 @@ impl Active {
         let writes: Vec<(CommandId, Reply)> =
             writes.map(|write| (write.id, write.refused(error.clone()))).collect();
         let flushes = self.flushes.into_iter().map(|(_, id)| id);
-        let drain = if let Drain::InProgress { id } = self.drain { Some(id) } else { None };
-        let (end, drained, op) = (error.clone(), error.clone(), error.clone());
+        let drain = match self.drain {
+            Drain::InProgress { id } => Some((id, Reply::Drained(Err(error.clone())))),
+            Drain::HandingOver { id } => Some((id, Reply::HandedOver(Err(error.clone())))),
+            Drain::No | Drain::Done => None,
+        };
+        let (end, op) = (error.clone(), error.clone());
         writes
             .into_iter()
             .chain(flushes.map(move |id| (id, Reply::Done(Err(end.clone())))))
             .chain(self.ops.into_iter().map(move |(_, id)| (id, Reply::Operated(Err(op.clone())))))
-            .chain(drain.map(|id| (id, Reply::Drained(Err(drained)))))
+            .chain(drain)
     }
 }
 
@@ -190,6 +202,9 @@ impl Owner {
         let State::Active(active) = &mut self.state else {
             return self.reply(id, Reply::Drained(Err(refusal.unwrap_or(VolumeError::NotActive))));
         };
+        if let Drain::HandingOver { .. } = active.drain {
+            return self.reply(id, Reply::Drained(Err(VolumeError::Draining)));
+        }
         let before = std::mem::replace(&mut active.drain, Drain::InProgress { id });
         if let Drain::InProgress { id } = before {
             self.reply(id, Reply::Drained(Err(VolumeError::Draining)));
@@ -198,6 +213,9 @@ impl Owner {
 
     pub(super) fn resume(&mut self) {
         let State::Active(active) = &mut self.state else { return };
+        if let Drain::HandingOver { .. } = active.drain {
+            return;
+        }
         let before = std::mem::replace(&mut active.drain, Drain::No);
         if let Drain::InProgress { id } = before {
             self.reply(id, Reply::Drained(Err(VolumeError::Draining)));
@@ -369,7 +387,8 @@ impl Owner {
     pub(super) fn flush_peers(&mut self) {
         let State::Active(active) = &self.state else { return };
         let is_idle = active.in_flight.is_empty() && active.waiting.is_empty();
-        let drain = (active.drain != Drain::No && is_idle).then_some(active.issued);
+        let drain = (matches!(active.drain, Drain::InProgress { .. } | Drain::Done) && is_idle)
+            .then_some(active.issued);
         let ops = active.ops.iter().map(|(tail, _)| tail.sequence);
         let flushes = active.flushes.iter().map(|(upto, _)| *upto).chain([active.predicted_flush]);
         let wanted = flushes.chain(ops).chain(drain).max();

@@ -1,6 +1,8 @@
 //! The handle through which users read, write and manage a volume.
 
-use super::config::{ActivateError, ActivationStart, ResyncStatus, VolumeConfig, VolumeError, VolumeStatus};
+use super::config::{
+    ActivateError, ActivationStart, Continuation, ResyncStatus, VolumeConfig, VolumeError, VolumeStatus,
+};
 use super::core::Owner;
 use super::faults::VolumeFaults;
 use super::meter::{IoKind, IoMeter, IoStats, Traffic};
@@ -327,6 +329,14 @@ impl VolumeHandle {
     /// Fails if the volume is fenced, closed or not active.
     pub async fn drain(&self) -> Result<Sequence, VolumeError> {
         self.ask(VolumeError::Closed, |answer| Message::Drain { answer }).await
+    }
+
+    /// Completes the pending writes without a flush and closes the volume, so that another process can continue its epoch.
+    ///
+    /// # Errors
+    /// Fails if the volume is not active, or its in-sync set is uncertain.
+    pub async fn hand_over(&self) -> Result<Continuation, VolumeError> {
+        self.ask(VolumeError::Closed, |answer| Message::HandOver { answer }).await
     }
 
     /// Lets the volume accept writes again after `drain` stopped them.

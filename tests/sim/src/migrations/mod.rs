@@ -8,15 +8,18 @@
 //! ```
 //! Invariants: the guest's memory on the target equals its memory on the source, and the guest never runs twice.
 //!
+//! - [`commit`], [`handover`]: the two kinds of switchover.
 //! - [`post_copy`]: pages that are sent after the guest has resumed on the target.
 //!
 //! Memory images that a host kept from an earlier migration are deliberately not simulated; the tests of `migrate`
 //! cover them.
 
+mod commit;
+mod handover;
 mod post_copy;
 
 use crate::memory::PAGES;
-use crate::vm::{Event, Key, Link, MigrationPause, MigrationRole, Outgoing, Stage, Stream, Victim, key_of};
+use crate::vm::{Event, Key, Link, MigrationPause, MigrationRole, Outgoing, Stream, Victim, key_of};
 use crate::world::World;
 use bytes::Bytes;
 use migrate::apply::PageApplier;
@@ -29,15 +32,15 @@ use migrate::source::{Source, SourceCommand, SourceEvent, SourceSettings};
 use migrate::target::{TargetCommand, TargetEvent};
 use migrate::wire::batch::{BATCH_PREFIX_BYTES, Round};
 use migrate::wire::{WireVersion, control};
-use migrate::{PageSupply, PausedVm, Policy, Proof, SourceVm, TargetPhase, TargetVm, VmError};
+use migrate::{PageSupply, PauseMode, PausedVm, Policy, Proof, SourceVm, TargetVm, VmError};
 use pool_state::command::LastSequence;
 use sim_core::agenda::Agenda;
 use std::collections::BTreeMap;
 use std::time::Duration;
-use storage::owner::ActivationStart;
+
 use storage::simulation::histories::check_time;
 use storage::simulation::owner::{Command, CommandId, Input, Reply};
-use types::{Epoch, HostId, MemoryPages, MigrationId};
+use types::{MemoryPages, MigrationId};
 
 /// Number of page streams. A round is complete when it has ended on every stream.
 const STREAMS: u8 = 2;
@@ -102,6 +105,7 @@ impl World {
         }
         while self.pending_power_cut.is_none() {
             check_time();
+            self.advance_handovers();
             let next = self.agenda.next_at();
             let timer = self.machines.values().filter_map(|machine| machine.next_deadline()).min();
             let timer = timer.filter(|(at, _)| *at <= end && next.is_none_or(|next| *at < next));
@@ -242,7 +246,8 @@ impl World {
                 expect_ok(memory.fetch_dirty(&mut part.dirty));
                 SourceEvent::DirtyFetched { pages: part.dirty.count(), vcpus: Vec::new() }
             }
-            SourceCommand::Pause => return self.pause(key),
+            SourceCommand::Pause(PauseMode::Drain) => return self.pause(key),
+            SourceCommand::Pause(PauseMode::Handover) => self.pause_for_handover(key),
             SourceCommand::SaveState(version) => {
                 SourceEvent::StateSaved { bytes: expect_ok(memory.save_state(version)).len() as u64 }
             }
@@ -272,8 +277,7 @@ impl World {
                 self.taken_back += 1;
                 return;
             }
-            // Ignore throttling and cancellation commands: simulated guests dirty few pages, rounds take no time, and
-            // migrations are never cancelled.
+            // Ignore throttling and cancellation commands: simulated guests dirty few pages, and rounds take no time.
             SourceCommand::Throttle(_)
             | SourceCommand::LimitStream(_)
             | SourceCommand::CancelWork
@@ -504,63 +508,5 @@ impl World {
         let (arrivals, memory) = (BTreeMap::new(), machine.memory.clone());
         self.links.insert(id, Link { source, target, is_up: false, arrivals, memory, notice: None });
         commands.into_iter().for_each(|command| self.do_at_source((id, source), command));
-    }
-
-    /// Returns whether the migration source agrees to stay paused until the pool has committed or aborted the
-    /// migration.
-    pub(crate) fn agrees_to_commit(&mut self, id: MigrationId) -> bool {
-        let now = Moment(self.now);
-        let Some(key) = self.links.get(&id).map(|link| link.source) else { return false };
-        let part = self.machines.get_mut(&key).and_then(|machine| machine.outgoing(id));
-        part.is_some_and(|part| {
-            let answers = part.source.handle(now, SourceEvent::CommitProposed);
-            answers.contains(&SourceCommand::AnswerCommitProposed(Ok(())))
-        })
-    }
-
-    /// Activates the guest on the target after the pool has committed the migration.
-    ///
-    /// # Panics
-    /// Panics if the guest's state on the target is incomplete or differs from the source.
-    pub(crate) fn arrive(&mut self, host: HostId, id: MigrationId) {
-        let Some((key, left)) = self.links.get(&id).map(|link| (link.target, link.memory.clone())) else {
-            return;
-        };
-        let Some(machine) = self.machines.get_mut(&key) else { return };
-        let memory = machine.memory.clone();
-        let Some(part) = machine.incoming(id).filter(|part| matches!(part.stage, Stage::Receiving)) else {
-            return;
-        };
-        let TargetPhase::Ready { last_sequences, .. } = part.target.phase() else {
-            panic!("{id} was committed before everything was at its target")
-        };
-        if let Some(difference) = left.first_difference(&memory) {
-            panic!("{id} was committed, and memory differs: {difference}");
-        }
-        part.stage = Stage::Activating;
-        if self.planned_fault.is_some_and(|(_, victim)| victim == Victim::Arrival) {
-            self.planned_fault = None;
-            return machine.die();
-        }
-        machine.start_opening_disks();
-        for (disk, last) in last_sequences {
-            self.own_disk(host, disk, ActivationStart::Handover { last });
-        }
-        self.inject_departure_fault(id);
-    }
-
-    /// Reclaims a guest's disks on the migration source after the pool has returned the guest to it.
-    pub(crate) fn take_back(&mut self, host: HostId, id: MigrationId) {
-        let Some(key) = self.links.get(&id).map(|link| link.source) else { return };
-        let Some(machine) = self.machines.get_mut(&key) else { return };
-        let Some(part) = machine.outgoing(id).filter(|part| !part.takes_back) else { return };
-        part.takes_back = true;
-        let last = part.last.clone();
-        machine.start_opening_disks();
-        for LastSequence { volume, sequence: last } in last {
-            let epoch = self.state.volumes.get(&volume).map_or(0, |volume| volume.epoch.0);
-            let never = Epoch(epoch.saturating_sub(1));
-            self.own_disk(host, volume, ActivationStart::Reclaim { last, never });
-        }
     }
 }

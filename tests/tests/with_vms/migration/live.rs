@@ -269,7 +269,8 @@ fn a_target_whose_disk_stalls_gives_the_vm_back() -> Result<()> {
     let pool = Pool::builder().timing(Timing::Default).injection(tests::Injection::Faults).start()?;
     let target = pool.host_besides(&[pool.leader()?.name()])?;
     let source = pool.host_besides(&[target.name()])?;
-    start_with_noise(&pool, "96MiB", 24, "wss=260K rate=260K light=1 disk=1", source.name())?;
+    // Pre-copy lasts until the target has noticed the stall and its last offer has expired.
+    start_with_noise(&pool, "128MiB", 56, "wss=260K rate=260K light=1 disk=1", source.name())?;
     let process = pool.vm_process("web")?;
     begin_slow_migration(&pool, target)?;
     target.inject("disk sync-delay 60000")?;

@@ -25,8 +25,7 @@ pub struct Core {
     /// generation doesn't touch the new queues.
     pub generation: u64,
     pub broken: bool,
-    /// Queue index and head descriptor of each write that was postponed for lack of space.
-    pub postponed: Vec<(u16, u16)>,
+    pub postponed: Vec<Postponed>,
     /// Whether the most recently finished write failed for lack of space.
     pub lacks_space: bool,
     /// Whether the disk was force-removed. Requests then fail without reaching the backend.
@@ -35,6 +34,14 @@ pub struct Core {
     pub writes_through: bool,
     /// Whether the in-flight limit was reached, so that a virtqueue may still hold unprocessed requests.
     is_full: bool,
+}
+
+/// A request that must be repeated, for lack of space or because a migration has interrupted it.
+#[derive(Debug)]
+pub struct Postponed {
+    pub queue: u16,
+    pub head: u16,
+    pub lacks_space: bool,
 }
 
 impl Core {
@@ -79,11 +86,11 @@ impl Core {
         std::mem::take(&mut self.is_full)
     }
 
-    /// Puts the block requests that were postponed for lack of space back into their virtqueues, to retry them.
+    /// Puts the block requests that were postponed back into their virtqueues, to retry them.
     pub fn put_back(&mut self, ram: &GuestRam) -> Result<(), String> {
         let postponed = std::mem::take(&mut self.postponed);
         for (index, queue) in (0_u16..).zip(&mut self.queues) {
-            let heads = postponed.iter().filter(|(of, _)| *of == index).map(|(_, head)| *head);
+            let heads = postponed.iter().filter(|request| request.queue == index).map(|request| request.head);
             put_back(queue, ram, heads.collect())?;
         }
         Ok(())

@@ -13,7 +13,7 @@
 //!
 //! A write that fails for lack of space is not completed, because the guest would consider its disk broken, and most
 //! file systems then refuse all writes until the next boot. The write is postponed; the machine's owner pauses the VM
-//! and retries.
+//! and retries. Requests that a migration interrupts take the same way.
 //!
 //! ```text
 //!  queue ──popped──▶ backend ──no space──▶ postponed ──retry, resume, or before a migration──▶ back into the queue
@@ -206,7 +206,9 @@ impl BlockDevice {
             return None;
         }
         let generation = core.generation;
-        let (queue, request) = core.take(&self.shared.ram, self.shared.backend.capacity_bytes())?;
+        // After a handover, the backend may learn of a resize later than the guest.
+        let capacity_bytes = self.shared.backend.capacity_bytes().max(self.advertised().capacity_bytes);
+        let (queue, request) = core.take(&self.shared.ram, capacity_bytes)?;
         match request {
             Ok(Request { operation, chain }) => {
                 let gone = || BlockError::Io { cause: "the disk was removed".to_owned() };
@@ -311,8 +313,8 @@ impl BlockDevice {
                 }
                 self.answer(ticket, VIRTIO_BLK_S_OK, written);
             }
-            Err(BlockError::NoSpace) if self.postpone(ticket) => {
-                tracing::debug!("postponed a write until space is available");
+            Err(cause @ (BlockError::NoSpace | BlockError::Interrupted)) if self.postpone(ticket, &cause) => {
+                tracing::debug!(%cause, "postponed a disk request");
             }
             Err(error) => {
                 if ticket.writes {
@@ -584,9 +586,7 @@ impl VirtioDevice for BlockDevice {
                 Ok(())
             }
             (_, Some(_)) => Err("it is the seed disk here".to_owned()),
-            // Restore the disk size that the guest last saw; a larger backend is announced when the guest resumes. The
-            // volume here is never smaller, even after a resize on the migration source, because it is activated from
-            // the current pool state before the guest runs.
+            // Restore the disk size that the guest last saw; a larger backend is announced when the guest resumes.
             (DeviceState::Block(state), None) => {
                 self.advertised().capacity_bytes = state.capacity_bytes;
                 Ok(())

@@ -1,22 +1,24 @@
 //! Out-of-space handling for virtio-blk: writes that fail are postponed, and later put back into their virtqueues.
 
-use super::in_flight::Core;
+use super::in_flight::{Core, Postponed};
 use super::{BlockDevice, Ticket};
+use guest_io::BlockError;
 use std::sync::atomic::Ordering;
 use std::sync::{MutexGuard, TryLockError};
 use virtio_queue::QueueT as _;
 
 impl BlockDevice {
-    /// Postpones a write that failed for lack of space. Returns `false` if the request is stale, the disk was removed,
+    /// Postpones a request that must be repeated. Returns `false` if the request is stale, the disk was removed,
     /// or more writes are postponed than the queues can hold.
-    pub(super) fn postpone(&self, ticket: &Ticket) -> bool {
+    pub(super) fn postpone(&self, ticket: &Ticket, cause: &BlockError) -> bool {
         let mut core = self.core();
         let room: usize = core.queues.iter().map(|queue| usize::from(queue.size())).sum();
         if core.is_gone || core.generation != ticket.generation || core.postponed.len() >= room {
             return false;
         }
-        core.postponed.push((ticket.queue, ticket.chain.head_index()));
-        core.lacks_space = true;
+        let lacks_space = *cause == BlockError::NoSpace;
+        core.postponed.push(Postponed { queue: ticket.queue, head: ticket.chain.head_index(), lacks_space });
+        core.lacks_space |= lacks_space;
         self.end_request(&mut core);
         true
     }
@@ -42,7 +44,7 @@ impl BlockDevice {
     /// returns the previous answer.
     pub(super) fn waits_for_space(&self) -> bool {
         let Some(core) = self.try_core() else { return self.shared.waits.load(Ordering::SeqCst) };
-        let waits = core.lacks_space || !core.postponed.is_empty();
+        let waits = core.lacks_space || core.postponed.iter().any(|request| request.lacks_space);
         self.shared.waits.store(waits, Ordering::SeqCst);
         waits
     }

@@ -216,6 +216,7 @@ impl Change<'_> {
             self.state.vms_on(id).filter(|vm| vm.ha() == HaPolicy::None).map(|vm| vm.id).collect();
         let message = format!("confirmed as dead by {}", self.principal);
         self.maintenance_event(id, message);
+        self.withdraw_migrations_to(id, |_| true)?;
         for vm in stranded {
             self.abandon_vm(vm, &format!("host {name} is dead; the VM may be started elsewhere"))?;
         }

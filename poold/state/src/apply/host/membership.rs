@@ -221,6 +221,8 @@ impl Change<'_> {
                 .wording("declared lost: it renewed no lease", "is down: it stopped renewing its lease"),
         };
         self.event(EventKind::HostLost, format!("host {name}"), message.into());
+        let is_fenced = !self.state.unfenced.contains(&id);
+        self.withdraw_migrations_to(id, |vm| is_fenced && !vm.is_lease_exempt())?;
         self.end_migrations_of(id, &self.state.host_down_text(&name))?;
         for vm in self.vms_on(id) {
             self.vm_lost_its_host(vm, &name)?;
@@ -231,7 +233,10 @@ impl Change<'_> {
     }
 
     /// Applies the immediate effects on a VM of its host going down. The new placement comes later, with HA recovery.
-    fn vm_lost_its_host(&mut self, id: VmId, host: &str) -> Result<(), Rejection> {
+    pub(crate) fn vm_lost_its_host(&mut self, id: VmId, host: &str) -> Result<(), Rejection> {
+        if self.state.armed_migration(self.state.vm(id)?).is_some() {
+            return Ok(());
+        }
         self.abort_suspend(id, TaskState::Failed { problem: self.state.host_down_text(host) })?;
         let vm = self.state.vm(id)?;
         let is_fenced =
@@ -325,6 +330,12 @@ impl Change<'_> {
                 return Err(Rejection::HostNotLost { host: name, state: host.state });
             }
             RemoveMode::ConfirmDead => {}
+        }
+        if mode == RemoveMode::ConfirmDead {
+            self.withdraw_migrations_to(id, |_| true)?;
+        }
+        for migration in self.state.running_migrations().filter(|it| it.target == id) {
+            self.state.check_not_armed(migration.vm)?;
         }
         self.end_migrations_of(id, &format!("host {name} was removed"))?;
         for vm in vms {

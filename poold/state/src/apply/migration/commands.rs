@@ -27,6 +27,13 @@ impl Change<'_> {
             MigrationCommand::MigrationCommit { migration, last_sequences } => {
                 self.migration_commit(*migration, last_sequences)
             }
+            MigrationCommand::MigrationArm { migration, fingerprint } => self.arm(*migration, *fingerprint),
+            MigrationCommand::MigrationHandedOver { migration, volumes, last_sequences } => {
+                self.record_handover(*migration, *volumes, last_sequences)
+            }
+            MigrationCommand::MigrationWithdraw { migration, proof, reason } => {
+                self.withdraw(*migration, *proof, reason)
+            }
             MigrationCommand::MigrationReclaim { migration } => self.reclaim(*migration),
             MigrationCommand::MigrationAbort { migration, reason } => {
                 self.migration_abort(*migration, reason)

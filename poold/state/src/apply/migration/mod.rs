@@ -1,6 +1,7 @@
 //! Live migration: its steps, its queue, and the migrations that a drain or a rebalance starts.
 
 pub(super) mod commands;
+mod handover;
 mod pool_tasks;
 pub(super) mod queue;
 mod reclaim;

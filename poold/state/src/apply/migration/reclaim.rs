@@ -99,7 +99,7 @@ impl PoolState {
             self.volumes.get(&handed.volume).is_some_and(|volume| volume.isr_version == handed.isr_version)
         };
         let is_untouched = !migration.handed.is_empty() && migration.handed.iter().all(is_handed_set);
-        if vm.is_reported_running() || !is_untouched {
+        if vm.is_reported_running() || !is_untouched || migration.handover.is_some() {
             return Some(Rejection::MayHaveArrived { migration: id, vm: vm.name.clone() });
         }
         let source = match self.host(migration.source) {

@@ -7,7 +7,7 @@ use crate::{
     outcome::Outcome,
     rejection::{Field, Rejection},
     state::{
-        CertificateFingerprint, EventKind, Intent, Migration, MigrationCause, MigrationOptions,
+        AbortProof, CertificateFingerprint, EventKind, Intent, Migration, MigrationCause, MigrationOptions,
         MigrationOutcome, MigrationPhase, MigrationRecord, TargetChoice, TargetEndpoint, TaskKind, TaskState,
         Vm,
     },
@@ -102,6 +102,7 @@ impl Change<'_> {
                 from_epoch,
                 source_process,
                 handed: Vec::new(),
+                handover: None,
                 phase,
                 outcome: MigrationOutcome::Running,
                 error: None,
@@ -149,12 +150,28 @@ impl Change<'_> {
     pub(crate) fn migration_commit(&mut self, id: MigrationId, last_sequences: &[LastSequence]) -> Applied {
         self.check_phase(id, &[MigrationPhase::Copying, MigrationPhase::Paused])?;
         let migration = self.state.migration(id)?;
-        let (vm, target) = (migration.vm, migration.target);
+        if migration.is_aborting() {
+            // A source that waits for the commit never releases the guest.
+            return self.withdraw(id, AbortProof::Refused, "");
+        }
+        let vm = migration.vm;
         let last_sequences = self.free_unplugged_at_commit(vm, last_sequences)?;
         check_sequences(id, self.state.vm(vm)?, &last_sequences)?;
-        let handed = self.handed_volumes(&last_sequences)?;
-        self.migration_mut(id)?.handed = handed;
-        self.place(vm, target, &EpochStartKind::Live(&last_sequences))?;
+        self.migration_mut(id)?.handover = None;
+        self.place_on_target(id, &last_sequences, &EpochStartKind::Live(&last_sequences))
+    }
+
+    pub(super) fn place_on_target(
+        &mut self,
+        id: MigrationId,
+        last: &[LastSequence],
+        start: &EpochStartKind<'_>,
+    ) -> Applied {
+        let handed = self.handed_volumes(last)?;
+        let migration = self.migration_mut(id)?;
+        (migration.handed, migration.phase) = (handed, MigrationPhase::Committed);
+        let (vm, target) = (migration.vm, migration.target);
+        self.place(vm, target, start)?;
         let task = self.state.migration(id)?.task;
         if let Some(task) = self.state.tasks.get_mut(&task) {
             task.executor = Some(target);
@@ -163,6 +180,10 @@ impl Change<'_> {
     }
 
     pub(crate) fn migration_abort(&mut self, id: MigrationId, reason: &str) -> Applied {
+        let migration = self.state.migration(id)?;
+        if migration.is_aborting() {
+            return Err(Rejection::WrongPhase { migration: id, phase: migration.phase });
+        }
         self.abort(id, MigrationOutcome::Failed, truncate_text(reason))
     }
 
@@ -211,7 +232,7 @@ impl Change<'_> {
     }
 
     /// Ends a migration that can't continue. Before the commit, the VM keeps running on the source; after it, the VM
-    /// belongs to the target, where it may already be running.
+    /// belongs to the target, where it may already be running. An armed migration ends only later.
     pub(crate) fn abandon_migration(
         &mut self,
         id: MigrationId,
@@ -226,6 +247,7 @@ impl Change<'_> {
         match migration.is_committed() {
             true if arrived => self.finish_migration(id, None),
             true => self.end_migration(id, MigrationPhase::Committed, MigrationOutcome::Failed, Some(reason)),
+            false if migration.is_armed() => self.request_abort(id, outcome, reason),
             false => self.end_migration(id, MigrationPhase::Aborted, outcome, Some(reason)),
         }
     }
@@ -272,11 +294,18 @@ impl Change<'_> {
         Ok(())
     }
 
+    /// Returns the time limit for copying a VM's memory. The setting applies to each 64 GiB.
+    pub(crate) fn memory_copy_ms(&self, id: VmId) -> Result<u64, Rejection> {
+        let shares = self.state.vm(id)?.running_spec().memory.0.div_ceil(64 << 30);
+        let shares = if self.state.has_feature(types::Feature::ScaledCopyTimeout) { shares } else { 1 };
+        Ok(self.state.settings.timing.migration_copy_ms.saturating_mul(shares))
+    }
+
     /// Advances a migration to `phase` and sets that phase's deadline.
     pub(crate) fn enter_phase(&mut self, id: MigrationId, phase: MigrationPhase) -> Applied {
         let timing = self.state.settings.timing;
         let duration_ms = match phase {
-            MigrationPhase::Copying => timing.migration_copy_ms,
+            MigrationPhase::Copying => self.memory_copy_ms(self.state.migration(id)?.vm)?,
             _ => timing.migration_step_ms,
         };
         self.migration_mut(id)?.phase = phase;
@@ -288,7 +317,7 @@ impl Change<'_> {
     /// Sets a migration's deadline for post-copy: once the VM runs on the target, the remaining pages get the full
     /// pre-copy timeout.
     pub(crate) fn set_post_copy_deadline(&mut self, id: MigrationId) -> Result<(), Rejection> {
-        self.set_migration_deadline(id, self.state.settings.timing.migration_copy_ms)
+        self.set_migration_deadline(id, self.memory_copy_ms(self.state.migration(id)?.vm)?)
     }
 
     /// Sets the deadline for a migration's final step, reporting its record. Called once the VM runs on the target with

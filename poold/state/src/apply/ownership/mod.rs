@@ -1,6 +1,7 @@
 //! Placements, epochs and fencing. A VM's placement and epoch, and the epoch, owner and secret of all its volumes,
 //! change in one step and only in this module. No entry can therefore relocate a VM without fencing its old instance at
-//! the replicas, which keeps a split brain from corrupting data.
+//! the replicas, which keeps a split brain from corrupting data. The exception is a migration's source that has closed
+//! its volumes and passed them on.
 //!
 //! - `replicas`: which replicas of a volume are usable.
 
@@ -16,7 +17,7 @@ use crate::{
     safety::Rule,
     state::{
         AttachmentSecret, EventKind, Holder, HostState, IsrMember, MemoryStage, StartCause, TaskState,
-        VolumeOwner, VolumeService,
+        VolumeHandover, VolumeOwner, VolumeService,
     },
 };
 use types::{Epoch, HostId, Sequence, VmId, VolumeId};
@@ -29,6 +30,8 @@ pub(super) enum EpochStartKind<'a> {
     Stored(StartCause),
     /// The guest continues after a live migration. Holds the sequence number of the source's last write to each disk.
     Live(&'a [LastSequence]),
+    /// The source of a live migration has already given the guest to the target.
+    HandedOver(VolumeHandover),
     /// The guest resumes on the source after a failed migration. No other process has used its disks since the
     /// handover.
     Reclaimed(&'a [LastSequence], Epoch),
@@ -42,6 +45,7 @@ impl Change<'_> {
         host: HostId,
         beginning: &EpochStartKind<'_>,
     ) -> Result<Epoch, Rejection> {
+        self.state.check_not_armed(id)?;
         if let EpochStartKind::Cold(_) = beginning {
             let problem = self
                 .state
@@ -56,25 +60,32 @@ impl Change<'_> {
             EpochStartKind::Cold(cause) | EpochStartKind::Stored(cause) => {
                 self.start_order_since_ms(id, *cause)
             }
-            EpochStartKind::Live(_) | EpochStartKind::Reclaimed(..) => 0,
+            EpochStartKind::Live(_) | EpochStartKind::HandedOver(_) | EpochStartKind::Reclaimed(..) => 0,
         };
         let vm = self.vm_mut(id)?;
         vm.turn_since_ms = turn_since_ms;
         vm.placement = Some(host);
         vm.reboot = None;
         vm.power_was_cut = false;
-        vm.epoch = vm.epoch.next();
         vm.running_epoch = None;
         vm.short_of_space.clear();
         vm.home = vm.home.filter(|home| *home != host);
         vm.start_cause = match beginning {
             EpochStartKind::Cold(cause) | EpochStartKind::Stored(cause) => *cause,
-            EpochStartKind::Live(_) => StartCause::Migration,
+            EpochStartKind::HandedOver(_) | EpochStartKind::Live(_) => StartCause::Migration,
             EpochStartKind::Reclaimed(..) => StartCause::Reclaim,
         };
+        // A guest that still runs proves that no earlier target has used the epoch.
+        if std::mem::take(&mut vm.next_epoch_is_used) && !vm.start_cause.is_live() {
+            vm.epoch = vm.epoch.next();
+        }
+        vm.epoch = vm.epoch.next();
         vm.older_process = match beginning {
             EpochStartKind::Reclaimed(_, process) => Some(*process),
-            EpochStartKind::Cold(_) | EpochStartKind::Stored(_) | EpochStartKind::Live(_) => None,
+            EpochStartKind::Cold(_)
+            | EpochStartKind::Stored(_)
+            | EpochStartKind::HandedOver(_)
+            | EpochStartKind::Live(_) => None,
         };
         if let (EpochStartKind::Stored(_), Some(memory)) = (beginning, &mut vm.memory) {
             memory.stage = MemoryStage::Loading;
@@ -88,35 +99,49 @@ impl Change<'_> {
         self.record_libtpms(id, host)?;
         let owner = VolumeOwner { holder: Holder::Vm(id), host };
         for volume in volumes {
-            if let EpochStartKind::Cold(_) = beginning {
-                self.give_up_unflushed_writes(volume)?;
-            }
-            if let EpochStartKind::Cold(StartCause::Operator) | EpochStartKind::Stored(StartCause::Operator) =
-                beginning
-            {
-                self.state.check_available(self.state.volume(volume)?)?;
-            }
-            // Remove the process that serves only this volume, if any, because the VM's process becomes the volume's
-            // owner.
-            self.drop_service(volume)?;
-            let start = match beginning {
-                EpochStartKind::Cold(_) | EpochStartKind::Stored(_) => {
-                    self.settle_in_sync_set(volume)?;
-                    None
-                }
-                EpochStartKind::Live(last) | EpochStartKind::Reclaimed(last, _) => {
-                    if matches!(beginning, EpochStartKind::Reclaimed(..)) {
-                        self.exclude_lost_replicas(volume)?;
-                    }
-                    last.iter().find(|last| last.volume == volume).map(|last| last.sequence.next())
-                }
-            };
-            self.raise_volume_epoch(volume, Some(owner), start)?;
+            self.transfer_volume(volume, owner, beginning)?;
         }
         let placed = format!("placed on host {}", self.state.host_name(host));
         let message = self.state.wording(format!("{placed} at epoch {epoch}"), placed);
         self.vm_event(EventKind::VmPlaced, id, message);
         Ok(epoch)
+    }
+
+    fn transfer_volume(
+        &mut self,
+        volume: VolumeId,
+        owner: VolumeOwner,
+        beginning: &EpochStartKind<'_>,
+    ) -> Result<(), Rejection> {
+        if let EpochStartKind::Cold(_) = beginning {
+            self.give_up_unflushed_writes(volume)?;
+        }
+        if let EpochStartKind::Cold(StartCause::Operator) | EpochStartKind::Stored(StartCause::Operator) =
+            beginning
+        {
+            self.state.check_available(self.state.volume(volume)?)?;
+        }
+        // Remove the process that serves only this volume, if any, because the VM's process becomes the volume's
+        // owner.
+        self.drop_service(volume)?;
+        let start = match beginning {
+            EpochStartKind::Cold(_) | EpochStartKind::Stored(_) => {
+                self.settle_in_sync_set(volume)?;
+                None
+            }
+            EpochStartKind::HandedOver(VolumeHandover::Continued) => {
+                self.volume_mut(volume)?.owner = Some(owner);
+                return Ok(());
+            }
+            EpochStartKind::HandedOver(VolumeHandover::Reopened) => None,
+            EpochStartKind::Live(last) | EpochStartKind::Reclaimed(last, _) => {
+                if matches!(beginning, EpochStartKind::Reclaimed(..)) {
+                    self.exclude_lost_replicas(volume)?;
+                }
+                last.iter().find(|last| last.volume == volume).map(|last| last.sequence.next())
+            }
+        };
+        self.raise_volume_epoch(volume, Some(owner), start)
     }
 
     /// Makes a running VM the owner of a volume at the volume's next epoch.
@@ -144,6 +169,7 @@ impl Change<'_> {
 
     /// Clears the placement of a VM whose process has ended.
     pub(super) fn release(&mut self, id: VmId) -> Result<(), Rejection> {
+        self.state.check_not_armed(id)?;
         let vm = self.vm_mut(id)?;
         vm.placement = None;
         vm.reboot = None;

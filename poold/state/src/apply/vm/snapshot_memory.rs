@@ -47,7 +47,7 @@ impl Change<'_> {
         let snapshot = VmSnapshotId(task.0);
         self.vm_snapshot_mut(snapshot)?.with_memory = true;
         self.begin_saving(id, Some(snapshot))?;
-        let copy_ms = self.state.settings.timing.migration_copy_ms;
+        let copy_ms = self.memory_copy_ms(id)?;
         if let Some(task) = self.state.tasks.get_mut(&task) {
             task.deadline_ms = task.deadline_ms.saturating_add(copy_ms);
         }

@@ -105,7 +105,7 @@ impl Change<'_> {
             return Ok(Outcome::Task(task));
         }
         let host = self.begin_saving(id, None)?;
-        let ms = self.state.settings.timing.migration_copy_ms;
+        let ms = self.memory_copy_ms(id)?;
         let task = self.create_task(TaskKind::VmSuspend, id, Some(host), ms);
         self.vm_mut(id)?.task = Some(task);
         let action = self.state.wording("to be suspended,", "suspend requested");

@@ -10,10 +10,14 @@
 //! A migration waits in `Queued` while its hosts are at their concurrency limits; it reserves nothing and no host works
 //! on it. A migration that need not wait starts in `Intent`.
 //!
-//! `Committed` is the point of no return. `Copying` may go directly to `Committed`: the entry for `Paused` is only for
+//! `Committed` is the point of no return, unless a handover precedes it.
+//! `Copying` may go directly to `Committed`: the entry for `Paused` is only for
 //! display and must not lengthen the downtime.
 
-use super::statistics::MigrationRecord;
+use super::{
+    handover::{Handover, VolumeHandover},
+    statistics::MigrationRecord,
+};
 use crate::phases::MigrationPhase;
 use serde::{Deserialize, Serialize};
 use types::{
@@ -64,6 +68,9 @@ pub struct Migration {
     pub ended_ms: Option<u64>,
     /// Final statistics of the migration.
     pub record: Option<MigrationRecord>,
+    /// `None` if the guest stays paused until the commit.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub handover: Option<Handover>,
 }
 
 /// The reason why a VM is migrated.
@@ -222,5 +229,27 @@ impl Migration {
     #[must_use]
     pub fn to_epoch(&self) -> Epoch {
         self.from_epoch.next()
+    }
+
+    /// Returns whether the guest may run on the target although the VM is placed on the source.
+    #[must_use]
+    pub fn is_armed(&self) -> bool {
+        self.handover.is_some()
+            && matches!(
+                self.phase,
+                MigrationPhase::Prepared | MigrationPhase::Copying | MigrationPhase::Paused
+            )
+    }
+
+    /// Returns whether an abort waits for its proof.
+    #[must_use]
+    pub fn is_aborting(&self) -> bool {
+        matches!(self.handover, Some(Handover::Aborting { .. }))
+    }
+
+    /// Returns how the volumes have followed, if the pool has recorded a handover.
+    #[must_use]
+    pub fn handed_over(&self) -> Option<VolumeHandover> {
+        if let Some(Handover::Done(volumes)) = self.handover { Some(volumes) } else { None }
     }
 }

@@ -133,6 +133,9 @@ pub struct Vm {
     /// The status and update history of a container.
     #[serde(default, skip_serializing_if = "is_default")]
     pub container: ContainerRecord,
+    /// Whether the target of an aborted migration may have run at the next epoch, which a boot must then skip.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub next_epoch_is_used: bool,
 }
 
 /// Whether a guest has read its seed disk, which only cloud-init does.
@@ -274,6 +277,7 @@ impl Vm {
             running_since_ms: 0,
             start_cause: StartCause::Operator,
             older_process: None,
+            next_epoch_is_used: false,
             failures: 0,
             not_before_ms: 0,
             problem: None,

@@ -2,7 +2,7 @@
 //!
 //! With post-copy, the VM runs before all pages have arrived: see [`vmm::demand`].
 
-use super::BuiltinEngine;
+use super::{BuiltinEngine, arrival_log};
 use crate::engine::{Engine, EngineConfig, EngineError, install_held};
 use crate::frame::fence::{SharedGate, lock};
 use crate::frame::gate::Hold;
@@ -11,12 +11,16 @@ use migrate::{FaultSink, PageBitmap, PageSupply, TargetVm, VmError};
 use proto::PageIndex;
 use std::fs::File;
 use std::ops::Range;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, Weak};
+use tokio::runtime::Handle;
 use vmm::{DemandPaging, Machine, MachineState, MemoryPrefaulter};
 
 /// The VM on the target of a migration.
 pub struct IncomingVm {
     machine: Arc<Machine>,
+    engine: Weak<BuiltinEngine>,
+    /// The runtime of the process, which outlives the migration's own.
+    runtime: Handle,
     gate: SharedGate<dyn Engine>,
     /// The prefaulter for the guest's memory; `None` once post-copy has started.
     prefaulter: RwLock<Option<MemoryPrefaulter>>,
@@ -36,11 +40,22 @@ impl IncomingVm {
     ) -> Result<(Arc<dyn Engine>, Self), EngineError> {
         let engine = BuiltinEngine::new(config, memory_file)?;
         let machine = engine.machine.clone();
+        let weak = Arc::downgrade(&engine);
         let engine: Arc<dyn Engine> = engine;
         log_writes(&machine);
         install_held(&gate, engine.clone(), Hold::Incoming)?;
         let prefaulter = RwLock::new(MemoryPrefaulter::of(machine.memory().clone()));
-        Ok((engine, Self { machine, gate, prefaulter, demand: Mutex::new(None) }))
+        Ok((
+            engine,
+            Self {
+                machine,
+                gate,
+                engine: weak,
+                runtime: Handle::current(),
+                prefaulter,
+                demand: Mutex::new(None),
+            },
+        ))
     }
 
     fn demand(&self) -> MutexGuard<'_, Option<DemandPaging>> {
@@ -63,6 +78,21 @@ fn log_writes(machine: &Machine) {
             tracing::warn!(%error, "dirty pages are not tracked; a return migration will compare all memory");
         }
     }
+}
+
+/// Ends the logging of [`log_writes`] once a return migration has become unlikely.
+async fn expire_log(engine: Weak<BuiltinEngine>) {
+    let Some(resident) = engine.upgrade().map(|engine| engine.stats().resident) else { return };
+    tokio::time::sleep(arrival_log::lifetime(resident)).await;
+    let Some(engine) = engine.upgrade().filter(|engine| engine.machine.logs_dirty_pages()) else { return };
+    tokio::task::spawn_blocking(move || {
+        engine.arrival_log.expire(|| match engine.machine.stop_dirty_log() {
+            Ok(()) => tracing::info!("dirty pages are no longer tracked for a return migration"),
+            Err(error) => {
+                tracing::warn!(%error, "can't stop dirty tracking; the VM is slower until it restarts")
+            }
+        });
+    });
 }
 
 impl TargetVm for IncomingVm {
@@ -127,6 +157,7 @@ impl TargetVm for IncomingVm {
     }
 
     fn load_state(&self, state: &[u8]) -> Result<(), VmError> {
+        self.runtime.spawn(expire_log(self.engine.clone()));
         let state = MachineState::decode(state).map_err(|error| VmError::new("read its state", error))?;
         self.machine.load(&state).map_err(|error| VmError::new("restore its state", error))
     }

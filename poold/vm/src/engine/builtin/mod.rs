@@ -5,6 +5,7 @@
 //! - [`outgoing`], [`incoming`]: the VM at either end of a live migration. [`throttle`]: vCPU throttling for pre-copy.
 //! - [`suspend`]: saves the VM to a volume and restores it.
 
+mod arrival_log;
 mod hotplug;
 pub mod incoming;
 pub mod outgoing;
@@ -32,6 +33,7 @@ const STAT_BLOCK_BYTES: u64 = 512;
 /// A guest on the built-in VMM.
 pub struct BuiltinEngine {
     machine: Arc<Machine>,
+    arrival_log: Arc<arrival_log::ArrivalLog>,
 }
 
 impl BuiltinEngine {
@@ -54,7 +56,7 @@ impl BuiltinEngine {
             lease_deadline_ns: config.lease_deadline_ns,
             exits: watch_exit(config.on_exit)?,
         })?;
-        Ok(Arc::new(Self { machine: Arc::new(machine) }))
+        Ok(Arc::new(Self { machine: Arc::new(machine), arrival_log: Arc::default() }))
     }
 }
 

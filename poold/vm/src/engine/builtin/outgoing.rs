@@ -7,10 +7,11 @@ use crate::engine::departure::{Departure, Mobility, drain_devices};
 use crate::engine::suspend::save::Saver;
 use crate::frame::fence::{SharedGate, lock};
 use crate::frame::gate::Hold;
+use crate::volumes::VolumeSet;
 use migrate::bitmap::WORD_PAGES;
 use migrate::wire::WireVersion;
 use migrate::{
-    Identity, PageBitmap, PausedVm, SourceConfig, SourceHandle, SourceTask, SourceVm, SpawnError,
+    Identity, PageBitmap, PauseMode, PausedVm, SourceConfig, SourceHandle, SourceTask, SourceVm, SpawnError,
     TrackedSince, VcpuActivity, VmError,
 };
 use proto::{CpuFeatures, MemoryPages, PageIndex};
@@ -21,9 +22,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 use vmm::{Machine, StateVersion};
 
+/// Interval between interrupts during the pause. A large request may submit its next part just after one.
+const INTERRUPT_INTERVAL: Duration = Duration::from_millis(1);
+
 /// The source VM as seen by one migration attempt.
 pub struct OutgoingVm {
     machine: Arc<Machine>,
+    arrival_log: Arc<super::arrival_log::ArrivalLog>,
     departure: Departure,
     throttle: Throttle<Machine>,
     /// Set once the VM has been resumed after an abort, so that a pause still in progress does not stop it again.
@@ -34,7 +39,13 @@ impl OutgoingVm {
     fn new(engine: &BuiltinEngine, departure: Departure) -> Self {
         let machine = engine.machine.clone();
         let throttle = Throttle::new(machine.clone());
-        Self { machine, departure, throttle, is_over: Arc::default() }
+        Self {
+            machine,
+            departure,
+            arrival_log: engine.arrival_log.clone(),
+            throttle,
+            is_over: Arc::default(),
+        }
     }
 
     /// Stops the vCPUs and drains the devices. Returns how long the vCPUs took to stop and when they stopped.
@@ -42,6 +53,7 @@ impl OutgoingVm {
         machine: &Machine,
         gate: &SharedGate<dyn Engine>,
         is_over: &AtomicBool,
+        to_interrupt: Option<&VolumeSet>,
     ) -> Result<(Duration, Instant), VmError> {
         let begun = Instant::now();
         {
@@ -52,7 +64,15 @@ impl OutgoingVm {
             gate.hold(Hold::Outgoing).map_err(|error| VmError::new("stop its vCPUs", error))?;
         }
         let stopped = Instant::now();
-        drain_devices(|deadline| machine.drain(deadline))?;
+        drain_devices(|deadline| {
+            while let Some(volumes) = to_interrupt.filter(|_| Instant::now() < deadline) {
+                volumes.interrupt_requests();
+                if machine.drain(Instant::now() + INTERRUPT_INTERVAL) {
+                    return true;
+                }
+            }
+            machine.drain(deadline)
+        })?;
         Ok((stopped - begun, stopped))
     }
 }
@@ -108,6 +128,7 @@ impl SourceVm for OutgoingVm {
     }
 
     fn start_dirty_tracking(&self) -> Result<TrackedSince, VmError> {
+        self.arrival_log.claim();
         let since = match self.departure.arrived_by.filter(|_| self.machine.logs_dirty_pages()) {
             Some(migration) => TrackedSince::Arrival(migration),
             None => {
@@ -148,21 +169,25 @@ impl SourceVm for OutgoingVm {
         activity.map(|vmm::VcpuActivity { faults, cpu }| VcpuActivity { faults, cpu }).collect()
     }
 
-    async fn pause_and_drain(&self) -> Result<PausedVm, VmError> {
-        self.departure.flush().await;
+    async fn pause_and_drain(&self, mode: PauseMode) -> Result<PausedVm, VmError> {
+        if mode == PauseMode::Drain {
+            self.departure.flush().await;
+        }
         let _bus = self.departure.lock_bus().await?;
         let (machine, gate, is_over) =
             (self.machine.clone(), self.departure.gate.clone(), self.is_over.clone());
-        let stopping = tokio::task::spawn_blocking(move || Self::stop(&machine, &gate, &is_over));
+        let to_interrupt = (mode == PauseMode::Handover).then(|| self.departure.volumes.clone());
+        let stopping =
+            tokio::task::spawn_blocking(move || Self::stop(&machine, &gate, &is_over, to_interrupt.as_ref()));
         let (pause, stopped) = stopping.await.map_err(|error| VmError::new("stop", error))??;
-        let last_sequences = self.departure.drain_volumes().await?;
+        let last_sequences = self.departure.drain_volumes(mode).await?;
         Ok(PausedVm { last_sequences, pause, drain: stopped.elapsed() })
     }
 
     fn save_state(&self, version: WireVersion) -> Result<Vec<u8>, VmError> {
         let version = match version {
             WireVersion::V4 => StateVersion::V4,
-            WireVersion::V5 | WireVersion::V6 => StateVersion::V5,
+            WireVersion::V5 | WireVersion::V6 | WireVersion::V7 => StateVersion::V5,
         };
         let state = self.machine.save().map_err(|error| VmError::new("save its state", error))?;
         state.encode(version).map_err(|error| VmError::new("encode its state", error))

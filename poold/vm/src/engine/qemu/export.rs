@@ -101,7 +101,7 @@ impl Export for MediumExport {
                 return nvram.write_variables(offset as usize, &data).ok_or(ExportError::Io);
             }
             let volume = self.volume()?;
-            volume.guarded(volume.write(offset, data)).await
+            volume.guarded_write(volume.write(offset, data)).await
         })
     }
 
@@ -112,7 +112,7 @@ impl Export for MediumExport {
                 if let Some(nvram) = nvram {
                     nvram.store().await?;
                 }
-                volume.flush().await
+                volume.flush_completed().await
             };
             volume.guarded(flush).await
         })
@@ -121,7 +121,7 @@ impl Export for MediumExport {
     fn trim(&self, offset: u64, len: u64) -> BoxFuture<'_, Result<(), ExportError>> {
         Box::pin(async move {
             let volume = self.volume()?;
-            volume.guarded(volume.call(|disk, done| disk.discard(offset, len, done))).await
+            volume.guarded_write(volume.call(|disk, done| disk.discard(offset, len, done))).await
         })
     }
 
@@ -134,7 +134,9 @@ impl Export for MediumExport {
         Box::pin(async move {
             if zeroing == Zeroing::MayFree {
                 let volume = self.volume()?;
-                return volume.guarded(volume.call(|disk, done| disk.write_zeroes(offset, len, done))).await;
+                return volume
+                    .guarded_write(volume.call(|disk, done| disk.write_zeroes(offset, len, done)))
+                    .await;
             }
             static ZEROS: [u8; TRANSFER_BYTES_MAX] = [0; TRANSFER_BYTES_MAX];
             for at in (0..len).step_by(ZEROS.len()) {

@@ -10,7 +10,7 @@ use super::os::lock;
 use crate::engine::EngineError;
 use crate::frame::gate::Vcpus;
 use guest_net::LinkState;
-use qemu::qmp::commands::{Cont, Stop};
+use qemu::qmp::commands::{Cont, QueryStatus, Stop};
 use qemu::qmp::{QmpError, REPLY_TIMEOUT};
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -24,6 +24,9 @@ const BLOCKED_AFTER: Duration = Duration::from_secs(1);
 const CONT_TIMEOUT: Duration = Duration::from_millis(200);
 /// Time for which a boot waits for a viewer.
 const VIEWER_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// QEMU's run state after it has stopped the guest because a disk request was interrupted.
+pub(super) const INTERRUPTED: &str = "io-error";
 
 /// The state of the vCPUs, as far as this process controls it.
 #[derive(Default)]
@@ -124,6 +127,17 @@ impl QemuEngine {
         match stop.wait(CONT_TIMEOUT) {
             Ok(_) | Err(QmpError::Timeout { .. }) => Ok(()),
             Err(error) => Err(error),
+        }
+    }
+
+    /// Resumes a guest that only an interrupted disk request has stopped. The watchdog repeats a failed attempt.
+    pub(super) fn continue_after_interrupt(&self) {
+        let reply = self.qmp.send(&QueryStatus {}).and_then(|query| query.wait(CONT_TIMEOUT));
+        let state = lock(&self.run_state);
+        if reply.is_ok_and(|reply| reply.status == INTERRUPTED) && state.is_resumed && !state.is_clock_stopped
+        {
+            tracing::info!("resuming the guest after an interrupted disk request");
+            let _ = self.qmp.send(&Cont {});
         }
     }
 

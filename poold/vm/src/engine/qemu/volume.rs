@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use storage::nbd::ExportError;
 use tokio::sync::{Notify, OwnedRwLockWriteGuard, RwLock, oneshot};
+use tokio_util::sync::CancellationToken;
 
 /// Counts operations in progress.
 #[derive(Default)]
@@ -44,6 +45,10 @@ pub(super) struct IoControl {
     pub(super) busy: Counter,
     /// Wakes the writes that wait for space.
     pub(super) retry: Notify,
+    /// Set while each write is flushed before it completes. The token fires once all earlier writes are durable too.
+    pub(super) write_through: Mutex<Option<CancellationToken>>,
+    /// Number of requests that the backends have ended.
+    pub(super) completions: AtomicUsize,
     /// Each disk request holds this lock shared, and a drain exclusively.
     in_flight: Arc<RwLock<()>>,
     drained: Mutex<Option<OwnedRwLockWriteGuard<()>>>,
@@ -98,6 +103,31 @@ impl Volume {
         result
     }
 
+    /// Like [`Self::guarded`], for a request that changes the disk.
+    pub(super) async fn guarded_write(
+        &self,
+        request: impl Future<Output = Result<(), ExportError>>,
+    ) -> Result<(), ExportError> {
+        self.guarded(async {
+            request.await?;
+            let writes_through = lock(&self.io.write_through).is_some();
+            if writes_through { self.flush().await } else { Ok(()) }
+        })
+        .await
+    }
+
+    /// Makes every completed [`Self::guarded_write`] durable.
+    pub(super) async fn flush_completed(&self) -> Result<(), ExportError> {
+        loop {
+            let durable = lock(&self.io.write_through).clone().unwrap_or_default();
+            match durable.run_until_cancelled(self.flush()).await {
+                // An interrupted flush may be QEMU's own, whose failure would end the migration.
+                Some(Err(ExportError::NoSpace)) => {}
+                result => return result.unwrap_or(Ok(())),
+            }
+        }
+    }
+
     /// Submits a request to the backend, again and again while there is no space.
     pub(super) async fn call<T: Send + 'static>(
         &self,
@@ -112,8 +142,11 @@ impl Volume {
             }
             let (done, result) = oneshot::channel();
             submit(&*self.backend, Box::new(move |result| drop(done.send(result))));
-            match result.await.map_err(|_| ExportError::Io)? {
+            let result = result.await.map_err(|_| ExportError::Io)?;
+            self.io.completions.fetch_add(1, Ordering::Relaxed);
+            match result {
                 Ok(value) => return Ok(value),
+                Err(BlockError::Interrupted) => return Err(ExportError::NoSpace),
                 Err(BlockError::NoSpace) => stalled.get_or_insert_with(|| self.stalled.enter()),
                 Err(error) => {
                     tracing::debug!(%error, "a disk request failed");

@@ -4,6 +4,7 @@ use super::QemuEngine;
 use super::error::QemuError;
 use super::keeper::Request;
 use super::os::{lock, spawn};
+use super::run::INTERRUPTED;
 use crate::engine::{Engine as _, EngineExit};
 use crate::frame::stop::QUIESCE_TIMEOUT;
 use qemu::command_line::AGENT_PORT_ID;
@@ -39,6 +40,7 @@ impl QemuEngine {
             "SHUTDOWN" if data["reason"] == "guest-shutdown" => self.end(EngineExit::Poweroff),
             "SHUTDOWN" if data["reason"] == "guest-reset" => self.end(EngineExit::Reboot),
             "SHUTDOWN" => self.crash(&"QEMU has shut the machine down"),
+            "STOP" => self.continue_after_interrupt(),
             "DEVICE_DELETED" => self.on_device_deleted(data["device"].as_str().unwrap_or_default()),
             "VSERPORT_CHANGE" if data["id"] == AGENT_PORT_ID => self.agent.set_open(data["open"] == true),
             "MEMORY_DEVICE_SIZE_CHANGE" => {
@@ -64,6 +66,9 @@ impl QemuEngine {
                     reply => break reply?,
                 }
             };
+            if reply.status == INTERRUPTED {
+                self.continue_after_interrupt();
+            }
             if reply.status == "internal-error" {
                 return Err(QemuError::Internal);
             }

@@ -13,8 +13,10 @@ use crate::vm::machine::Vm;
 use crate::vm::migration::record;
 use crate::vm::migration::role::{MigrationRole, Stage};
 use crate::vm::suspend::MemoryVolumeJob;
+use migrate::Handover;
 use migrate::{SourcePhase, TargetPhase};
 use proto::{MacAddress, v1};
+use proto::{Sequence, VolumeId};
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -28,6 +30,7 @@ const BOOT_NOTE_BYTES_MAX: usize = 300;
 impl Process {
     pub(crate) fn describe_machine(&self, status: &mut v1::MachineStatus) {
         status.console_bytes = self.console.end();
+        status.can_hand_over = true;
         status.migration = self.part.as_ref().map(migration_state);
         status.memory = self.stored.as_ref().map(MemoryVolumeJob::status);
         if let Some(vm) = &self.vm {
@@ -106,6 +109,17 @@ impl Vm {
     }
 }
 
+fn switchover_state(handover: Option<&Handover>, drained: &[(VolumeId, Sequence)]) -> v1::MigrationState {
+    let last = handover.map_or(drained, |it| &it.volumes.last_sequences).iter();
+    v1::MigrationState {
+        handover: handover.map_or("", |it| it.phase.word()).to_owned(),
+        last_sequences: last
+            .map(|(volume, last)| v1::VolumeSequence { volume_id: volume.0, sequence: last.0 })
+            .collect(),
+        ..v1::MigrationState::default()
+    }
+}
+
 fn migration_state(part: &MigrationRole) -> v1::MigrationState {
     match part {
         MigrationRole::Outgoing(outgoing) => {
@@ -117,16 +131,15 @@ fn migration_state(part: &MigrationRole) -> v1::MigrationState {
                 }
                 _ => String::new(),
             };
-            let last = outgoing.last_sequences(&progress.phase).iter();
+
             v1::MigrationState {
                 migration_id: outgoing.migration.0,
                 phase: progress.phase.name().to_owned(),
                 error,
                 record: Some(record::record(&progress.stats)),
-                last_sequences: last
-                    .map(|(volume, last)| v1::VolumeSequence { volume_id: volume.0, sequence: last.0 })
-                    .collect(),
+
                 role: "source".to_owned(),
+                ..switchover_state(progress.handover.as_ref(), outgoing.last_sequences(&progress.phase))
             }
         }
         MigrationRole::Incoming(incoming) => {
@@ -134,7 +147,10 @@ fn migration_state(part: &MigrationRole) -> v1::MigrationState {
             let (phase, error) = match (&incoming.stage, &*phase) {
                 (Stage::Receiving, TargetPhase::Failed { failure }) => ("failed", failure.to_string()),
                 (Stage::Receiving, phase) => (phase.name(), String::new()),
-                (Stage::Resumed, TargetPhase::Failed { failure }) => ("failed", failure.to_string()),
+                (Stage::Resumed | Stage::AwaitingVolumes, TargetPhase::Failed { failure }) => {
+                    ("failed", failure.to_string())
+                }
+                (Stage::Resuming | Stage::AwaitingVolumes, _) => ("ready", String::new()),
                 // Keep reporting "activating" after the VM resumes, until the target knows whether post-copy pages are
                 // still missing.
                 (Stage::Activating, _) | (Stage::Resumed, TargetPhase::Ready { .. }) => {
@@ -148,7 +164,7 @@ fn migration_state(part: &MigrationRole) -> v1::MigrationState {
                 phase: phase.to_owned(),
                 error,
                 role: "target".to_owned(),
-                ..v1::MigrationState::default()
+                ..switchover_state(incoming.handover.borrow().as_ref(), &[])
             }
         }
     }

@@ -1,5 +1,6 @@
 //! Both ends of a live migration.
 
+mod handover;
 mod reclaim;
 pub(super) mod record;
 pub mod retained_memory;

@@ -1,8 +1,8 @@
 //! State of this process's most recent migration.
 
 use crate::request::{Refusal, Reply};
-use crate::volumes::LastSequences;
-use migrate::{SourceHandle, SourcePhase, SourceProgress, TargetHandle, TargetPhase};
+use crate::volumes::{LastSequences, VolumeSet};
+use migrate::{Handover, SourceHandle, SourcePhase, SourceProgress, TargetHandle, TargetPhase};
 use proto::{MigrationId, Sequence, VolumeId};
 use tokio::sync::watch;
 
@@ -24,6 +24,8 @@ pub(crate) struct Outgoing {
     /// Callers that wait for the source to resume the VM after the pool has returned it; `Some` only while that is in
     /// progress.
     pub(crate) taking_back: Option<Vec<Reply>>,
+    /// The volumes that follow the guest in a handover, until that has begun.
+    pub(crate) volumes: Option<VolumeSet>,
 }
 
 /// State of an incoming migration.
@@ -34,6 +36,15 @@ pub(crate) struct Incoming {
     pub(crate) stage: Stage,
     /// Callers waiting for the VM to run on this host.
     pub(crate) waiting: Vec<Reply>,
+    pub(crate) handover: watch::Receiver<Option<Handover>>,
+    pub(crate) pause: OperatorPause,
+}
+
+/// Whether the operator has paused the migrating VM. The VM state sent by the migration source does not include this.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum OperatorPause {
+    Kept,
+    None,
 }
 
 /// Progress of an incoming migration as seen by this process.
@@ -41,7 +52,11 @@ pub(crate) struct Incoming {
 pub(crate) enum Stage {
     /// The migration is neither committed nor aborted yet; the migration engine's phase has the details.
     Receiving,
-    /// The migration is committed and the volumes are being taken over.
+    /// The source has released the guest, whose vCPUs are being started.
+    Resuming,
+    /// The released guest runs, and its disk requests wait.
+    AwaitingVolumes,
+    /// The volumes are being taken over.
     Activating,
     /// The migration has released the VM to run on this host, although it may still be paused for another reason.
     Resumed,

@@ -56,7 +56,9 @@ impl Process {
             Some(MigrationRole::Incoming(incoming)) => Some(incoming.migration),
             Some(MigrationRole::Outgoing(_)) | None => None,
         };
-        let handle = engine.migrate(self.departure(vm, arrived_by), vm.identity.clone(), config);
+        let departure = self.departure(vm, arrived_by);
+        let volumes = Some(departure.volumes.clone());
+        let handle = engine.migrate(departure, vm.identity.clone(), config);
         let handle = handle.map_err(|error| failed("StartOutgoing", &error))?;
         tracing::info!(%migration, target = %request.address, verifies_all = request.prove_all_memory, "a migration begins");
         let progress = handle.progress();
@@ -68,6 +70,7 @@ impl Process {
             progress,
             last_sequences,
             taking_back: None,
+            volumes,
         }));
         Ok(())
     }
@@ -168,6 +171,7 @@ impl Process {
                 outgoing.last_sequences = last_sequences;
             }
             SourcePhase::Aborted { .. } => {
+                outgoing.volumes = None;
                 if let Some(engine) = self.vm.as_ref().and_then(|vm| vm.engine.as_ref()) {
                     engine.refresh_disk_sizes();
                 }

@@ -6,9 +6,9 @@
 //!      ▼                                                       ▼
 //!   the process ends                                         Failed
 //! ```
-//! Invariant: no volume is accessed and no vCPU runs before the committed outcome.
+//! Invariant: no volume is accessed and no vCPU runs before the committed outcome or a [handover](super::handover).
 
-use super::role::{Incoming, MigrationRole, Stage, failed};
+use super::role::{Incoming, MigrationRole, OperatorPause, Stage, failed};
 use crate::engine::{Engine, arrival};
 use crate::frame::Run as _;
 use crate::frame::fence::SharedGate;
@@ -17,12 +17,13 @@ use crate::frame::stop::QUIESCE_TIMEOUT;
 use crate::request::{Answer, Refusal, Reply, check};
 use crate::vm::machine::{attachments, with_gate};
 use crate::vm::{Event, Process};
+use crate::volumes::LastSequences;
 use crate::volumes::attachment::fingerprint;
-use crate::volumes::{LastSequences, VolumeSet};
 use migrate::{Outcome, Rehash, ResumedParts, TargetConfig, TargetHandle, TargetPhase};
-use proto::{Epoch, MigrationId, ProcessPhase, Sabotage, v1};
+use proto::process::HandoverPhase;
+use proto::{Epoch, MigrationId, ProcessPhase, Sabotage, Sequence, VolumeId, v1};
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 use tokio::sync::watch;
 
 /// An incoming migration that is being prepared.
@@ -36,13 +37,6 @@ pub(crate) struct Preparing {
 pub struct PreparedTarget {
     engine: Arc<dyn Engine>,
     handle: TargetHandle,
-}
-
-/// Whether the operator has paused the migrating VM. The VM state sent by the migration source does not include this.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum OperatorPause {
-    Kept,
-    None,
 }
 
 impl Process {
@@ -135,7 +129,17 @@ impl Process {
             vm.set_engine(engine, &self.console);
         }
         let answer = endpoint(&handle);
-        let incoming = Incoming { migration, handle, phase, stage: Stage::Receiving, waiting: Vec::new() };
+        let handover = handle.handover();
+        self.forward(handover.clone(), || Event::MigrationProgressed);
+        let incoming = Incoming {
+            migration,
+            handover,
+            pause: OperatorPause::None,
+            handle,
+            phase,
+            stage: Stage::Receiving,
+            waiting: Vec::new(),
+        };
         self.part = Some(MigrationRole::Incoming(incoming));
         self.frame.enter(ProcessPhase::Incoming);
         Ok(answer)
@@ -174,7 +178,10 @@ impl Process {
     fn arrive(&mut self, request: v1::MigrationOutcomeRequest, reply: Reply) {
         let Some(MigrationRole::Incoming(incoming)) = &mut self.part else { return };
         match &incoming.stage {
-            Stage::Receiving => {}
+            Stage::Receiving | Stage::AwaitingVolumes => {}
+            Stage::Resuming => {
+                return self.answer(reply, Err(self.wrong_state("MigrationOutcome(committed)")));
+            }
             Stage::Activating => return incoming.waiting.push(reply),
             Stage::Resumed => return self.answer(reply, Ok(())),
             Stage::Failed { error } => {
@@ -202,8 +209,18 @@ impl Process {
         let (Some(MigrationRole::Incoming(incoming)), Some(vm)) = (&self.part, &mut self.vm) else {
             return Err(not_ready);
         };
-        let TargetPhase::Ready { last_sequences, .. } = incoming.phase.borrow().clone() else {
-            return Err(not_ready);
+        let is_running = incoming.stage == Stage::AwaitingVolumes;
+        let at_pause = match incoming.phase.borrow().clone() {
+            TargetPhase::Ready { last_sequences, .. } => last_sequences,
+            _ if is_running => Vec::new(),
+            _ => return Err(not_ready),
+        };
+        let recorded =
+            request.last_sequences.iter().map(|it| (VolumeId(it.volume_id), Sequence(it.sequence)));
+        let last: Option<LastSequences> = match HandoverPhase::of_word(&request.handover) {
+            HandoverPhase::Continued => Some(recorded.collect()),
+            HandoverPhase::Reopened => None,
+            HandoverPhase::Released | HandoverPhase::Unknown => Some(at_pause),
         };
         check(request.epoch >= vm.epoch.0, "epoch", || format!("{} is before {}", request.epoch, vm.epoch))?;
         let attachments = attachments(&request.volumes)?;
@@ -213,8 +230,22 @@ impl Process {
         vm.epoch = Epoch(request.epoch);
         let (gate, handle) = (vm.gate.clone(), incoming.handle.clone());
         let pause = if request.paused { OperatorPause::Kept } else { OperatorPause::None };
+        let activation = async move {
+            match last {
+                Some(last) => volumes.take_over(&last).await,
+                None => volumes.recover().await.map(drop),
+            }
+        };
+        if is_running {
+            self.activate_under_guest(activation);
+            return Ok(());
+        }
         self.spawn(async move {
-            Event::Activated(run_here(volumes, last_sequences, (gate, pause), handle).await)
+            let begun = Instant::now();
+            Event::Activated(match activation.await {
+                Ok(()) => resume_guest(gate, pause, handle, begun.elapsed()).await,
+                Err(error) => Err(error.to_string()),
+            })
         });
         Ok(())
     }
@@ -242,16 +273,13 @@ impl Process {
     }
 }
 
-/// Takes over the volumes, resumes the vCPUs and notifies the source.
-async fn run_here(
-    volumes: VolumeSet,
-    last: LastSequences,
-    (gate, pause): (SharedGate<dyn Engine>, OperatorPause),
+/// Resumes the vCPUs and notifies the source. `activate` is the time for which they have waited for the volumes.
+pub(super) async fn resume_guest(
+    gate: SharedGate<dyn Engine>,
+    pause: OperatorPause,
     handle: TargetHandle,
+    activate: Duration,
 ) -> Result<(), String> {
-    let begun = Instant::now();
-    volumes.take_over(&last).await.map_err(|error| error.to_string())?;
-    let activate = begun.elapsed();
     let begun = Instant::now();
     let open = move |gate: &mut RunGate<dyn Engine>| {
         if pause == OperatorPause::Kept {

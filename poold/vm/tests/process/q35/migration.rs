@@ -106,7 +106,14 @@ impl Guest {
 
     fn outcome(&self, committed: bool) -> v1::MigrationOutcomeRequest {
         let (migration_id, epoch, volumes) = (self.epoch, self.epoch, self.config().volumes);
-        v1::MigrationOutcomeRequest { migration_id, committed, volumes, epoch, paused: false }
+        v1::MigrationOutcomeRequest {
+            migration_id,
+            committed,
+            volumes,
+            epoch,
+            paused: false,
+            ..Default::default()
+        }
     }
 
     async fn abort(&mut self) {

@@ -18,6 +18,7 @@ use vm_memory::{Bytes as _, GuestAddress};
 use vmm_sys_util::eventfd::{EFD_NONBLOCK, EventFd};
 
 mod callers;
+mod handover;
 
 const MIB: u64 = 1 << 20;
 const DISK_BYTES: u64 = 256 * MIB;
@@ -60,6 +61,7 @@ struct Disk {
     calls: Mutex<Vec<Call>>,
     held: Mutex<Option<Held>>,
     full: AtomicBool,
+    is_interrupted: AtomicBool,
     transfer_bytes_max: usize,
 }
 
@@ -122,6 +124,9 @@ impl BlockBackend for Disk {
 
     fn flush(&self, done: BlockCompletion<()>) {
         self.calls.lock().unwrap().push(Call::Flush);
+        if self.is_interrupted.load(Ordering::SeqCst) {
+            return self.ends(move || done(Err(BlockError::Interrupted)));
+        }
         self.ends(move || done(Ok(())));
     }
 
@@ -158,6 +163,7 @@ impl Guest {
             calls: Mutex::default(),
             held: Mutex::default(),
             full: AtomicBool::new(false),
+            is_interrupted: AtomicBool::new(false),
             transfer_bytes_max,
         };
         let memory = Memory::new(ByteCount(64 * MIB)).unwrap();

@@ -1,5 +1,6 @@
 //! Tests of the migration commands.
 
+mod handover;
 mod queue;
 mod reclaim;
 mod steps;

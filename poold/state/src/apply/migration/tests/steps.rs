@@ -12,7 +12,7 @@ use crate::{
         MigrationRecord, RoundRecord, StopMode,
     },
 };
-use types::{Epoch, HostId, MigrationId, Sequence, VmId, VolumeId};
+use types::{ByteCount, Epoch, HostId, MigrationId, Sequence, VmId, VolumeId};
 
 fn start(vm: VmId, target: Option<HostId>) -> Command {
     Command::Migration(MigrationCommand::StartMigration { vm, target, options: MigrationOptions::default() })
@@ -370,4 +370,22 @@ fn ended_migrations_are_forgotten_in_the_end() {
         pool.state.apply(pool.state.revision + 1, &entry).expect("it is cancelled");
     }
     assert_eq!(pool.state.migrations.len(), MIGRATIONS_MAX);
+}
+
+#[test]
+fn the_copy_timeout_applies_to_each_64_gib() {
+    for (gib, factor) in [(64, 1), (65, 2), (1024, 16)] {
+        let mut pool = Pool::new(2);
+        let hosts = pool.hosts();
+        for host in &hosts {
+            pool.state.hosts.get_mut(host).unwrap().vm_memory = ByteCount(2 << 40);
+        }
+        let vm = pool.stopped_vm("web", HaPolicy::Restart);
+        pool.accept(pool.set_vm(vm, |spec| spec.memory = ByteCount(gib << 30)));
+        pool.start(vm, Some(hosts[0]));
+        pool.runs(vm);
+        let id = pool.copying(vm, hosts[1]);
+        let expected = factor * pool.state.settings.timing.migration_copy_ms;
+        assert_eq!(pool.migration(id).deadline_ms - pool.now_ms, expected, "{gib} GiB");
+    }
 }

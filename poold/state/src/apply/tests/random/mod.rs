@@ -14,8 +14,9 @@ use crate::{
     form,
     planner::{LeaderView, plan},
     state::{
-        CertificateFingerprint, Copies, DiskCloning, GroupRule, GroupStrength, HaPolicy, MigrationCause,
-        MigrationOptions, Position, ScrubCounts, StopMode, StoreSpace, StoredDisk, TransferKey,
+        AbortProof, CertificateFingerprint, Copies, DiskCloning, GroupRule, GroupStrength, HaPolicy,
+        MigrationCause, MigrationOptions, Position, ScrubCounts, StopMode, StoreSpace, StoredDisk,
+        TransferKey, VolumeHandover,
     },
 };
 use proptest::prelude::*;
@@ -95,6 +96,7 @@ fn command(pool: &Pool, (kind, a, b, c): Roll) -> Command {
             target: (a < 128).then_some(host),
             options: MigrationOptions::default(),
         }),
+        16 | 19 | 21 if b % 2 == 1 => handover(kind % KINDS, migration, a).into(),
         16 => Command::Migration(MigrationCommand::MigrationSourceReady {
             migration,
             fingerprint: CertificateFingerprint([a; 32]),
@@ -471,5 +473,16 @@ proptest! {
         prop_assert_eq!(&snapshot, &write(&replica));
         prop_assert_eq!(&read(&snapshot), &pool.state);
         run_out(&mut pool);
+    }
+}
+
+/// Returns the command of an armed migration that corresponds to a kind of step.
+fn handover(kind: u8, migration: MigrationId, choice: u8) -> MigrationCommand {
+    let volumes = if choice < 128 { VolumeHandover::Continued } else { VolumeHandover::Reopened };
+    let proof = if choice < 128 { AbortProof::Refused } else { AbortProof::TargetEnded };
+    match kind {
+        16 => MigrationCommand::MigrationArm { migration, fingerprint: CertificateFingerprint([choice; 32]) },
+        19 => MigrationCommand::MigrationHandedOver { migration, volumes, last_sequences: Vec::new() },
+        _ => MigrationCommand::MigrationWithdraw { migration, proof, reason: "broken".into() },
     }
 }

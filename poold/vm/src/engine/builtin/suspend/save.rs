@@ -79,7 +79,7 @@ impl Writer<'_> {
                 break;
             }
         }
-        let paused = self.vm.pause_and_drain().await?;
+        let paused = self.vm.pause_and_drain(migrate::PauseMode::Drain).await?;
         let vm = self.vm.clone();
         // Save the VM's state before fetching the dirty pages for the last time, because saving may write to guest
         // memory.

@@ -10,6 +10,7 @@
 mod incoming;
 mod monitor;
 mod outgoing;
+mod write_through;
 
 pub use incoming::IncomingStream;
 pub(super) use outgoing::OutgoingStream;

@@ -1,6 +1,7 @@
 //! The QEMU that writes a stream.
 
 use super::monitor::{Monitor, StreamError, TICK, call, query};
+use super::write_through::WriteThrough;
 use crate::engine::departure::{Departure, Mobility, drain_devices};
 use crate::engine::qemu::QemuEngine;
 use crate::engine::suspend::save::Saver;
@@ -8,7 +9,9 @@ use crate::engine::{Engine as _, EngineError};
 use crate::frame::fence::lock;
 use crate::frame::gate::{Hold, Vcpus as _};
 use migrate::stream::{FinishedStream, StreamLimits, StreamProgress, StreamSource};
-use migrate::{Identity, PAGE_BYTES, PausedVm, SourceConfig, SourceHandle, SourceTask, SpawnError, VmError};
+use migrate::{
+    Identity, PAGE_BYTES, PauseMode, PausedVm, SourceConfig, SourceHandle, SourceTask, SpawnError, VmError,
+};
 use proto::{CpuFeatures, MemoryPages};
 use qemu::qmp::commands::QueryStatus;
 use qemu::qmp::migration::{
@@ -19,7 +22,7 @@ use std::fs::File;
 use std::net::Shutdown;
 use std::os::unix::net::UnixStream;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
 /// QEMU's run state while a migration has stopped the vCPUs. It refuses `cont`.
@@ -27,6 +30,9 @@ const FINISHING: &str = "finish-migrate";
 
 /// QEMU's run state afterwards. It refuses `migrate`, and only `cont` leaves it.
 const FINISHED: &str = "postmigrate";
+
+/// Remaining memory, in pages, below which QEMU may pause within a second: it skips zero pages at several GiB/s.
+const NEAR_END_PAGES: u64 = (8 << 30) / PAGE_BYTES as u64;
 
 impl Mobility for QemuEngine {
     fn migrate(
@@ -62,12 +68,13 @@ pub struct OutgoingStream {
     layout: OnceLock<Vec<u8>>,
     monitor: OnceLock<Monitor>,
     is_interrupted: AtomicBool,
+    write_through: Mutex<Option<WriteThrough>>,
 }
 
 impl OutgoingStream {
     fn new(engine: Arc<QemuEngine>, departure: Departure) -> Arc<Self> {
-        let (layout, monitor, is_interrupted) = Default::default();
-        Arc::new(Self { engine, departure, layout, monitor, is_interrupted })
+        let (layout, monitor, is_interrupted, write_through) = Default::default();
+        Arc::new(Self { engine, departure, layout, monitor, is_interrupted, write_through })
     }
 
     /// Returns the machine type and QEMU's version.
@@ -77,6 +84,10 @@ impl OutgoingStream {
 
     fn monitor(&self) -> &Monitor {
         self.monitor.get().expect("the stream was started")
+    }
+
+    fn write_through(&self) -> std::sync::MutexGuard<'_, Option<WriteThrough>> {
+        self.write_through.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn is_interrupted(&self) -> bool {
@@ -165,8 +176,21 @@ impl StreamSource for OutgoingStream {
         Ok(self.layout.get_or_init(|| self.engine.save_layout()).clone())
     }
 
+    fn expect_pause(&self, pages_remaining: u64) -> Result<(), VmError> {
+        let mut mode = self.write_through();
+        if mode.is_none() && pages_remaining <= NEAR_END_PAGES {
+            *mode = Some(
+                WriteThrough::begin(&self.engine, &self.departure)
+                    .map_err(|error| VmError::new("prepare its disks", error))?,
+            );
+        }
+        Ok(())
+    }
+
     fn start(&self, limits: StreamLimits) -> Result<UnixStream, VmError> {
-        self.departure.runtime.block_on(self.departure.flush());
+        if self.write_through().is_none() {
+            self.departure.runtime.block_on(self.departure.flush());
+        }
         let capabilities = vec![
             Capability { capability: "pause-before-switchover", state: true },
             Capability { capability: "auto-converge", state: limits.throttle_percent.is_some() },
@@ -190,7 +214,7 @@ impl StreamSource for OutgoingStream {
         self.call(&SetThrottle::to(limits.throttle_percent.unwrap_or(0))).map(drop)
     }
 
-    fn finish(&self) -> Result<FinishedStream, VmError> {
+    fn finish(&self, mode: PauseMode) -> Result<FinishedStream, VmError> {
         // Without a downtime limit, QEMU switches over at its next estimate. The guest runs until then.
         self.call(&SetLimits::downtime(Duration::MAX))?;
         self.wait_for(Phase::PreSwitchover)?;
@@ -208,11 +232,12 @@ impl StreamSource for OutgoingStream {
         self.call(&Continue { state: Phase::PreSwitchover })?;
         let (progress, last_pages) = (progress(&self.wait_for(Phase::Completed)?), held.elapsed());
         drop(excuse);
+        *self.write_through() = None;
         if self.layout.get() != Some(&self.engine.save_layout()) {
             return Err(VmError::new("send its state", "its devices changed meanwhile; try again"));
         }
         drain_devices(|deadline| self.engine.drain(deadline))?;
-        let last_sequences = self.departure.runtime.block_on(self.departure.drain_volumes())?;
+        let last_sequences = self.departure.runtime.block_on(self.departure.drain_volumes(mode))?;
         let paused = PausedVm { last_sequences, pause, drain: held.elapsed() - last_pages };
         Ok(FinishedStream { paused, last_pages, progress })
     }
@@ -230,6 +255,7 @@ impl StreamSource for OutgoingStream {
     }
 
     fn resume(&self) -> Result<(), VmError> {
+        *self.write_through() = None;
         if self.monitor.get().is_none() {
             return Ok(());
         }

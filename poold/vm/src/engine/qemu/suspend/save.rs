@@ -91,7 +91,7 @@ fn copy(vm: &OutgoingStream, budget: u64, counts: &TransferCounts) -> Result<Fin
             break;
         }
     }
-    vm.finish()
+    vm.finish(migrate::PauseMode::Drain)
 }
 
 /// Writes `bytes` at the first block boundary from `after`, and returns their position.
