@@ -144,6 +144,9 @@ impl Pool {
     pub fn create_vm(&self, spec: &VmSpec<'_>) -> Result<Value> {
         let mut arguments = vec!["vm", "create", spec.name, "--vcpus", "1", "--memory", spec.memory];
         arguments.extend(["--kernel", PROBE_IMAGE, "--cmdline", spec.cmdline, "--ha", spec.ha]);
+        if self.is_emulated() {
+            arguments.extend(["--machine", "q35", "--firmware", "bios", "--disk-model", "virtio"]);
+        }
         for disk in spec.disks {
             arguments.extend(["--disk", disk]);
         }
@@ -155,7 +158,9 @@ impl Pool {
     /// # Errors
     /// Fails if `poolctl` fails.
     pub fn start_vm(&self, name: &str, host: Option<&str>) -> Result<()> {
-        skip::check(skip::Need::Kvm)?;
+        if !self.is_emulated() {
+            skip::check(skip::Need::Kvm)?;
+        }
         let mut arguments = vec!["vm", "start", name];
         arguments.extend(host.map(|host| ["--host", host]).into_iter().flatten());
         self.json(&arguments).map(drop)

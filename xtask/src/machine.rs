@@ -38,6 +38,11 @@ pub fn prepare_bench() -> Result<()> {
     install(&["iperf3 bsdtar qemu-system-x86_64 qemu-img fio nbdcopy"])
 }
 
+/// Ensures that pools can run q35 VMs with an emulated CPU, which needs no KVM.
+pub fn prepare_emulation() -> Result<()> {
+    install(&[NETWORK_TOOLS, skip::tools::Q35])
+}
+
 /// Ensures that a recipe in `tests/systems` has its tools.
 pub fn prepare_recipe(name: &str) -> Result<()> {
     install(&[KEYRING, tools_of(name)])
