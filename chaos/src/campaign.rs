@@ -126,6 +126,7 @@ pub fn run(config: &Config) -> Result<Report> {
 /// Fails if the pool can't be set up or `drive` fails; the run then proves nothing.
 pub fn run_watched(config: &Config, drive: impl FnOnce(&Pool, &Recorder) -> Result<()>) -> Result<Report> {
     let builder = if config.q35_vms > 0 { Pool::builder().qemu(Accelerator::Tcg) } else { Pool::builder() };
+    let builder = if config.q35_vms == config.vms && config.vms > 0 { builder.emulated() } else { builder };
     run_watched_on(builder.network(Network::Namespaces), config, drive)
 }
 

@@ -24,6 +24,7 @@ pub mod collector;
 pub mod disk_faults;
 pub mod fault;
 pub mod finale;
+mod handover;
 pub mod html_report;
 pub mod lanes;
 pub mod members;

@@ -21,9 +21,9 @@ use crate::people::SPARES;
 /// Names of the VM that every scenario runs, and of its volume.
 pub(crate) const VM: &str = "web";
 pub(crate) const VOLUME: &str = "web-disk";
-/// Phases of a migration in their order.
-pub(crate) const PHASES: [&str; 7] =
-    ["intent", "prepared", "copying", "paused", "committed", "done", "aborted"];
+/// Phases of a migration in their order. Only the VM processes know of `released`.
+pub(crate) const PHASES: [&str; 8] =
+    ["intent", "prepared", "copying", "paused", "released", "committed", "done", "aborted"];
 
 /// A scenario as parsed from its file.
 #[derive(Debug, Clone, Deserialize)]

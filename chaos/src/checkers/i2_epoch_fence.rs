@@ -60,13 +60,14 @@ struct Ownership {
 }
 
 fn check_owners(observations: &[Observation]) -> Vec<Violation> {
-    let mut volumes: BTreeMap<u64, BTreeMap<u64, Ownership>> = BTreeMap::new();
+    // After a handover, the VM's epoch tells the owners of one volume epoch apart.
+    let mut volumes: BTreeMap<u64, BTreeMap<(u64, u64), Ownership>> = BTreeMap::new();
     for observation in observations {
-        let Seen::Owner { volume, epoch, active, issued, acknowledged, .. } = &observation.seen else {
+        let Seen::Owner { copy, volume, epoch, active, issued, acknowledged, .. } = &observation.seen else {
             continue;
         };
         let fresh = Ownership { first_issued: None, acknowledged: 0, at_ms: observation.at_ms };
-        let ownership = volumes.entry(*volume).or_default().entry(*epoch).or_insert(fresh);
+        let ownership = volumes.entry(*volume).or_default().entry((*epoch, copy.epoch)).or_insert(fresh);
         if *active {
             ownership.first_issued.get_or_insert(*issued);
             if *acknowledged > ownership.acknowledged {
@@ -76,8 +77,10 @@ fn check_owners(observations: &[Observation]) -> Vec<Violation> {
     }
     let mut violations = Vec::new();
     for (volume, epochs) in volumes {
-        for (epoch, old) in &epochs {
-            let later = epochs.range(epoch + 1..).find_map(|(later, new)| Some((later, new.first_issued?)));
+        for (&(epoch, instance), old) in &epochs {
+            let later = epochs
+                .range((epoch, instance + 1)..)
+                .find_map(|((later, _), new)| Some((later, new.first_issued?)));
             if let Some((later, issued)) = later.filter(|&(_, issued)| old.acknowledged > issued) {
                 let text = format!(
                     "vol-{volume}: epoch {epoch} has writes up to {} acknowledged, but epoch {later} began at or before {issued}",
