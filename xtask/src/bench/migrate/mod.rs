@@ -1,8 +1,8 @@
 //! `cargo xtask bench migrate`: live-migrates the same guest under Debian's qemu and under poold in one run.
 //!
 //! The guest is the probe (a PVH ELF) with 1 GiB of memory and an initrd of 512 MiB ([`content`]). It walks its working
-//! set as fast as it can. poold migrates it between hosts of a real pool with three voters, so its downtime includes the
-//! Raft commit and its messages; qemu is driven over QMP and has neither. The two alternate, each with a freshly booted
+//! set as fast as it can. poold migrates it between hosts of a real pool with three voters;
+//! qemu is driven over QMP. The two alternate, each with a freshly booted
 //! guest ([`paired_runs`]), optionally followed by the work that every migration must do ([`baseline`]). The remaining
 //! cases have no qemu counterpart: a guest that dirties memory faster than the link carries it, post-copy, the return
 //! migration of an idle guest, and the spread of the downtime.
@@ -11,6 +11,7 @@
 
 mod baseline;
 pub mod content;
+mod downtimes;
 mod paired_runs;
 pub(super) mod testbed;
 
@@ -33,9 +34,6 @@ use testbed::{Testbed, number};
 
 /// Memory size of the benchmark guest.
 const MEMORY_MIB: u64 = 1024;
-
-/// Goal for the longest downtime of many migrations, as a multiple of their median.
-const DOWNTIME_SPREAD: f64 = 5.0;
 
 const MIB: f64 = (1 << 20) as f64;
 const PAGE_BYTES: u64 = 4096;
@@ -128,6 +126,8 @@ pub struct Options {
     /// Measures only the downtime of this many migrations; every second one returns to the previous host
     #[arg(long, conflicts_with_all = ["only", "rest"], value_parser = clap::value_parser!(u32).range(2..=10_000))]
     downtimes: Option<u32>,
+    #[command(flatten)]
+    series: downtimes::DowntimeOptions,
     /// Also measures a plain encrypted copy of the guest's memory over TCP
     #[arg(long)]
     baseline: bool,
@@ -195,11 +195,16 @@ struct Bench<'a> {
 
 /// Runs the migration benchmark and prints a table for each workload and a summary of the goals.
 pub fn run(options: &Options, environment: &Environment) -> Result<()> {
-    machine::prepare_bench()?;
+    if options.series.tcg {
+        machine::prepare_emulation()?;
+    } else {
+        machine::prepare_bench()?;
+    }
     let files = GuestFiles::new(options.content)?;
     let mut bench = Bench { environment, files: &files, report: Report::default() };
     if let Some(count) = options.downtimes {
-        bench.downtimes(count)?;
+        let guest = files.guest("wss=16M light=1 disk=1", Workload::Small.working_set());
+        downtimes::run(environment, guest, count, &options.series, &mut bench.report)?;
         return bench.report.end(options.check);
     }
     let guests: &[Workload] = match options.only.as_slice() {
@@ -219,22 +224,6 @@ pub fn run(options: &Options, environment: &Environment) -> Result<()> {
 }
 
 impl Bench<'_> {
-    /// Measures how far the longest downtime of `count` migrations exceeds their median.
-    fn downtimes(&mut self, count: u32) -> Result<()> {
-        let guest = self.files.small_guest();
-        let mut stage = Testbed::prepare(self.environment, &guest, HOSTS)?;
-        let mut downtimes = Vec::new();
-        for _ in 0..count.div_ceil(2) {
-            let (there, back) = self.by_ours(&mut stage, &guest)?;
-            downtimes.extend([there.downtime_ms, back.downtime_ms]);
-        }
-        let what = format!("longest downtime in {} migrations", downtimes.len());
-        let (median, longest) = (quantile(downtimes.clone(), 0.5), quantile(downtimes, 1.0));
-        println!("downtime: median {median:.1} ms, longest {longest:.1} ms");
-        self.report.figure(what, longest / median, "× the median", DOWNTIME_SPREAD);
-        Ok(())
-    }
-
     /// Compares each workload with qemu. The guest is rebooted for each run, because a host caches the memory of a VM
     /// that has migrated away.
     fn compare_with_qemu(&mut self, guests: &[Workload], options: &Options) -> Result<()> {

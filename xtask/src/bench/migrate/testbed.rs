@@ -13,7 +13,7 @@ use std::path::Path;
 const PAGES_BETWEEN: u64 = 4096;
 
 /// Name of the benchmark VM.
-const VM: &str = "web";
+pub(super) const VM: &str = "web";
 
 /// A pool that hosts the benchmark guest.
 pub struct Testbed {
@@ -34,7 +34,15 @@ impl Testbed {
 
     /// Starts a pool, imports the guest's kernel and initrd and creates its disk, but does not boot the guest.
     pub fn prepare(environment: &Environment, guest: &GuestSpec<'_>, hosts: usize) -> Result<Self> {
-        let mut builder = environment.pool()?.hosts(hosts).memory_verification(MemoryVerification::Default);
+        Self::prepare_on(environment.pool()?, guest, hosts)
+    }
+
+    pub(super) fn prepare_on(
+        builder: ::tests::pool::PoolBuilder,
+        guest: &GuestSpec<'_>,
+        hosts: usize,
+    ) -> Result<Self> {
+        let mut builder = builder.hosts(hosts).memory_verification(MemoryVerification::Default);
         if let Machine::Q35(accelerator) = guest.machine {
             builder = builder.qemu(accelerator);
         }
@@ -42,8 +50,7 @@ impl Testbed {
         let path = |path: &Path| path.to_str().map(ToOwned::to_owned).context("the path is not valid UTF-8");
         pool.json(&["image", "import", PROBE_IMAGE, &path(guest.kernel)?])?;
         pool.json(&["image", "import", "content", &path(guest.initrd)?])?;
-        // As in the qemu benchmark, the guest does no disk I/O. It still gets a volume, so that the measured downtime
-        // includes a volume handover.
+        // Even a guest that does no disk I/O gets a volume, so that its migration has to pass one on.
         pool.create_volume("data", "64MiB", u32::try_from(hosts.min(3))?)?;
         Ok(Self { pool, machine: guest.machine, hosts, at: 0, working_set_pages: guest.working_set_pages })
     }
