@@ -27,5 +27,5 @@ pub use replica::{
     COMPARED_BYTES, Condition, PIECE_BYTES, Pressure, RepairCounts, ReplicaProgress, StoreError,
     StoredReplica, Usage,
 };
-pub use server::{CLIENT_SOCKETS, ReplicaOptions, ReplicaPort, ReplicaServer};
+pub use server::{CLIENT_SOCKETS, ReplicaOptions, ReplicaPort, ReplicaServer, default_server_threads};
 pub use types::*;

@@ -11,6 +11,7 @@ use crate::{
 use pool_http::proxy::ProxySettings;
 use pool_state::{Command, Outcome, PoolState, Timing};
 use proto::{HostId, v1::RequestMeta};
+use std::num::NonZero;
 use std::{
     net::{IpAddr, SocketAddr},
     path::PathBuf,
@@ -44,6 +45,8 @@ pub struct NodeContext {
     pub migration_address: Option<IpAddr>,
     /// UDP ports for incoming migrations; `None` allows any port.
     pub migration_ports: Option<PortRange>,
+    /// Threads for the replica connections of each disk; `None` follows the number of CPUs.
+    pub replica_threads: Option<NonZero<u8>>,
     /// Memory that VMs may use at this host.
     pub vm_memory_bytes: u64,
     /// The highest feature level that this host supports.

@@ -30,6 +30,7 @@ impl HostConfig {
             storage_address: None,
             migration_address: None,
             migration_ports: None,
+            replica_threads: None,
             proxy: None,
             no_proxy: None,
             evacuation_seconds: None,

@@ -54,6 +54,7 @@ fn service(pool: &TestPool) -> SessionApi {
         storage_address: None,
         migration_address: None,
         migration_ports: None,
+        replica_threads: None,
         vm_memory_bytes: 1 << 30,
         feature_level: features::NEWEST,
         memory_proof: MemoryProof::default(),

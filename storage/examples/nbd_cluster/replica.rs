@@ -36,6 +36,7 @@ pub async fn run(dir: PathBuf, store: u64, size: ByteCount) -> Result<()> {
         boot_id: "boot".to_owned(),
         capacity: Some(ByteCount(CAPACITY_MIN + size.0 * CAPACITY_FACTOR)),
         faults: None,
+        threads: storage::default_server_threads(),
     };
     let pool = RemotePool { socket: dir.join("pool.sock"), size };
     let server = ReplicaServer::open(options, Arc::new(pool))?;

@@ -23,6 +23,7 @@ pub use port::ReplicaPort;
 pub(crate) use quic::fingerprint_of_pem;
 pub use quic::{CLIENT_SOCKETS, ClientEndpoint, QuicError};
 pub use superblock::{log_id, reset_log_id};
+pub use thread::default_server_threads;
 
 use crate::incoming::Buffered;
 use crate::log::{Disk, FaultyDisk, FileDisk};
@@ -36,6 +37,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::io;
 use std::net::SocketAddr;
+use std::num::NonZero;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -60,6 +62,8 @@ pub struct ReplicaOptions {
     pub capacity: Option<ByteCount>,
     /// Disk faults to inject; `None` except in fault-injection campaigns.
     pub faults: Option<Arc<DiskFaults>>,
+    /// Number of threads for the connections, and of sockets for each UDP address.
+    pub threads: NonZero<u8>,
 }
 
 /// A cloneable handle to the replica server of one store.
@@ -127,7 +131,7 @@ impl ReplicaServer {
         let folder = PinnedFolder::open(&options.dir).map_err(open)?;
         let shutdown = CancellationToken::new();
         let tasks = TaskTracker::new();
-        let thread = ServerThread::start(shutdown.clone(), tasks.clone()).map_err(open)?;
+        let thread = ServerThread::start(options.threads, shutdown.clone(), tasks.clone()).map_err(open)?;
         tracing::info!(store = %options.store, %incarnation, "block store opened");
         let refused = AtomicU64::new(0);
         let attachments = fencing::Attachments::default();
@@ -188,7 +192,7 @@ impl ReplicaServer {
         let _on_the_thread = self.shared.thread.handle().enter();
         let failed =
             |error: io::Error| StoreError::Serve { address: udp.to_string(), cause: error.to_string() };
-        port.listen_also_at(self, udp).map_err(failed)
+        port.listen_also_at(self, udp).map(drop).map_err(failed)
     }
 
     /// Serves this store's replicas to local owners on a Unix socket, until `shutdown` is called.

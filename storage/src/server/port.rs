@@ -4,7 +4,7 @@
 //!  client ── names the store by its certificate ──────────▶ that store, on the store's own thread
 //!         └─ names none (expects one store per host) ─────▶ the first store
 //! ```
-//! Packets are received on the first store's thread, so a host with one disk needs only one thread. A hung store blocks
+//! Packets are received and decrypted on the first store's threads, with one socket for each. A hung store blocks
 //! the others only if it is the first one, whose disk also holds the daemon's own files.
 //!
 //! Invariant: a client is served only by the store whose certificate it was shown.
@@ -84,18 +84,26 @@ impl ReplicaPort {
     /// thread.
     pub(super) fn listen(first: &ReplicaServer, address: SocketAddr) -> io::Result<Self> {
         let stores = Arc::new(Stores(RwLock::new(vec![ServedStore::new(first)?])));
-        let endpoint = quic::listen(address, stores.clone(), &first.shared.tasks)?;
-        let port = Self { address: endpoint.local_addr()?, stores };
-        first.shared.tasks.spawn(port.clone().accept(endpoint, first.shared.clone()));
-        Ok(port)
+        let address = Self { address, stores: stores.clone() }.listen_also_at(first, address)?;
+        Ok(Self { address, stores })
     }
 
     /// Accepts QUIC connections to this port's stores at one more address. Must be called on the thread of `first`, the
-    /// port's first store.
-    pub(super) fn listen_also_at(&self, first: &ReplicaServer, address: SocketAddr) -> io::Result<()> {
-        let endpoint = quic::listen(address, self.stores.clone(), &first.shared.tasks)?;
-        first.shared.tasks.spawn(self.clone().accept(endpoint, first.shared.clone()));
-        Ok(())
+    /// port's first store. Returns the bound address.
+    pub(super) fn listen_also_at(
+        &self,
+        first: &ReplicaServer,
+        mut address: SocketAddr,
+    ) -> io::Result<SocketAddr> {
+        let shared = &first.shared;
+        let sockets = quic::server_sockets(address, shared.thread.handle().metrics().num_workers())?;
+        let endpoints =
+            sockets.into_iter().map(|socket| quic::listen(socket, self.stores.clone(), &shared.tasks));
+        for endpoint in endpoints.collect::<io::Result<Vec<_>>>()? {
+            address = endpoint.local_addr()?;
+            shared.tasks.spawn(self.clone().accept(endpoint, shared.clone()));
+        }
+        Ok(address)
     }
 
     /// Serves another store of the host on this port until that store shuts down.
@@ -198,6 +206,7 @@ mod tests {
             boot_id: "boot".to_owned(),
             capacity: None,
             faults: None,
+            threads: 4.try_into().unwrap(),
         };
         ReplicaServer::open(options, Arc::new(Empty)).unwrap()
     }
@@ -227,6 +236,12 @@ mod tests {
         let stores = ["a", "b", "c"].map(|name| open(&dir.path().join(name)));
         let [first, second, third] = &stores;
         let port = first.serve(&dir.path().join("a.sock"), ([127, 0, 0, 1], 0).into()).await.unwrap();
+        // Each client has its own port, so together they reach every socket.
+        for _ in 0..32 {
+            let client = ClientEndpoint::new(false, sockets::Pacing::default()).unwrap();
+            let met = greeting(&client, &port, first.certificate_fingerprint(), ANY_STORE).await;
+            assert_eq!(met, Some(first.incarnation()));
+        }
         let client = ClientEndpoint::new(false, sockets::Pacing::default()).unwrap();
         let ask = async |server: &ReplicaServer, name: Option<&str>| {
             let wanted = server.certificate_fingerprint();

@@ -1,26 +1,45 @@
-//! The thread that all connections of a replica server run on.
+//! The runtime that all connections of a replica server run on.
 //!
-//! A dedicated thread is used instead of the daemon's workers. A frame is then answered without waking another CPU,
-//! which would cost more than the work itself, and other daemon work can't delay guest I/O. Disk I/O has its own
-//! threads.
+//! It is separate from the daemon's, so other daemon work can't delay guest I/O. A small host uses one thread, which
+//! answers a frame without waking another CPU. A large host uses several, because decryption and checksums would
+//! limit one. Disk I/O has its own threads.
 
 use std::io;
+use std::num::NonZero;
 use std::sync::{Mutex, PoisonError};
 use std::thread::JoinHandle;
 use tokio::runtime::{Builder, Handle};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-/// The replica server's thread. It exits after shutdown, once all its tasks have ended.
+/// Returns the number of threads for the connections of a replica server: one for every four CPUs, and at most eight.
+#[must_use]
+pub fn default_server_threads() -> NonZero<u8> {
+    let cpus = std::thread::available_parallelism().map_or(1, NonZero::get);
+    u8::try_from((cpus / 4).min(8)).ok().and_then(NonZero::new).unwrap_or(NonZero::<u8>::MIN)
+}
+
+/// The thread that owns the replica server's runtime. It exits after shutdown, once all its tasks have ended.
 pub(super) struct ServerThread {
     handle: Handle,
     thread: Mutex<Option<JoinHandle<()>>>,
 }
 
 impl ServerThread {
-    /// Spawns the replica server's thread, with a single-threaded async runtime.
-    pub(super) fn start(shutdown: CancellationToken, tasks: TaskTracker) -> io::Result<Self> {
-        let runtime = Builder::new_current_thread().enable_all().build()?;
+    /// Starts a runtime with `threads` threads for its tasks.
+    pub(super) fn start(
+        threads: NonZero<u8>,
+        shutdown: CancellationToken,
+        tasks: TaskTracker,
+    ) -> io::Result<Self> {
+        let runtime = match threads.get() {
+            1 => Builder::new_current_thread().enable_all().build(),
+            count => Builder::new_multi_thread()
+                .worker_threads(count.into())
+                .thread_name("replica")
+                .enable_all()
+                .build(),
+        }?;
         let handle = runtime.handle().clone();
         let thread = std::thread::Builder::new().name("replica".to_owned()).spawn(move || {
             runtime.block_on(async {

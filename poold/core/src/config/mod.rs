@@ -13,6 +13,7 @@ use proto::{HostId, pc::Accelerator, units::text};
 use serde::{Deserialize, Serialize};
 use std::io;
 use std::net::{IpAddr, SocketAddr};
+use std::num::NonZero;
 use std::path::{Path, PathBuf};
 use values::PortRange;
 
@@ -75,6 +76,9 @@ pub struct HostConfig {
     /// UDP ports for incoming migrations; any free port by default.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub migration_ports: Option<PortRange>,
+    /// Threads for the replica connections of each disk; `None` follows the number of CPUs.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replica_threads: Option<NonZero<u8>>,
     /// HTTP proxy for downloads; taken from the environment by default.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub proxy: Option<Proxy>,

@@ -111,6 +111,12 @@ pub const KEYS: &[Key] = &[
         "UDP ports on which VMs migrate to this host, for firewall rules.",
     ),
     key(
+        "replica_threads",
+        "4",
+        Some("one for every four CPUs, from 1 to 8"),
+        "Threads for the replica connections of each disk.",
+    ),
+    key(
         "proxy",
         "\"http://proxy.example.org:3128\"",
         Some("$https_proxy and $http_proxy"),

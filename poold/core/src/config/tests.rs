@@ -20,6 +20,7 @@ fn valid() -> HostConfig {
         storage_address: Some("10.1.0.3:7443".parse().unwrap()),
         migration_address: Some("10.2.0.3".parse().unwrap()),
         migration_ports: Some("50000-50099".parse().unwrap()),
+        replica_threads: Some(4.try_into().unwrap()),
         proxy: Some("http://ann:s3cret@proxy.example:3128".parse().unwrap()),
         no_proxy: Some("lan".to_owned()),
         evacuation_seconds: Some(60),

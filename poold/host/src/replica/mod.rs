@@ -207,6 +207,7 @@ async fn open(context: NodeContext, boot_id: String, stores: Stores, handovers: 
         store: id,
         boot_id,
         capacity: None,
+        threads: context.replica_threads.unwrap_or_else(storage::default_server_threads),
         faults: poold_core::faults::present().map(|faults| faults.disk.clone()),
     };
     let authority = Arc::new(PoolAuthority::new(context.clone(), id, handovers));

@@ -63,7 +63,7 @@ impl Vm {
         }
         let gate = Arc::new(Mutex::new(RunGate::new(holds)));
         let fence = Fence::spawn(spec.lease.guard(), gate.clone())?;
-        let volumes = VolumeSet::open(&spec.volumes(), spec.replica_socket.clone());
+        let volumes = VolumeSet::open(&spec.volumes(), spec.replica_socket.clone(), spec.vcpus);
         tokio::spawn(superseded::watch(volumes.clone(), gate.clone()));
         Ok(Self {
             config,

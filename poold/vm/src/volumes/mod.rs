@@ -91,6 +91,8 @@ pub struct VolumeSet {
     disks: Vec<Disk>,
     snapshot_barrier: SnapshotBarrier,
     replica_socket: PathBuf,
+    /// The VM's vCPUs, which determine the number of threads; 0 in a volume process.
+    vcpus: u32,
 }
 
 /// A volume as a VM's disk.
@@ -106,8 +108,8 @@ pub type LastSequences = Vec<(VolumeId, Sequence)>;
 
 impl VolumeSet {
     /// Opens the volumes of a VM without activating them.
-    pub fn open(attachments: &[Attachment], replica_socket: PathBuf) -> Self {
-        Self::open_behind(SnapshotBarrier::for_group(), attachments, replica_socket)
+    pub fn open(attachments: &[Attachment], replica_socket: PathBuf, vcpus: u32) -> Self {
+        Self::open_behind(SnapshotBarrier::for_group(), attachments, replica_socket, vcpus)
     }
 
     /// Opens the only volume of a volume process without activating it.
@@ -116,6 +118,7 @@ impl VolumeSet {
             SnapshotBarrier::for_single_volume(),
             std::slice::from_ref(attachment),
             replica_socket,
+            0,
         )
     }
 
@@ -123,9 +126,10 @@ impl VolumeSet {
         snapshot_barrier: SnapshotBarrier,
         attachments: &[Attachment],
         replica_socket: PathBuf,
+        vcpus: u32,
     ) -> Self {
         let open = |attachment: &Attachment| {
-            let runtime = thread::of(attachment.volume);
+            let runtime = thread::of(attachment.volume, vcpus);
             let handle = {
                 let _there = runtime.enter();
                 VolumeHandle::open(attachment.volume_config(&replica_socket))
@@ -133,14 +137,19 @@ impl VolumeSet {
             let limiter = Arc::new(SharedLimiter::new(attachment.limits));
             Disk { attachment: attachment.clone(), handle, limiter, runtime, requests: Arc::default() }
         };
-        Self { disks: attachments.iter().map(open).collect(), snapshot_barrier, replica_socket }
+        Self { disks: attachments.iter().map(open).collect(), snapshot_barrier, replica_socket, vcpus }
     }
 
     /// Opens one more volume without activating it, and returns a set that contains only that volume.
     pub fn add(&mut self, attachment: &Attachment) -> Self {
         // Give the new volume this set's snapshot barrier, so that a snapshot of all the VM's disks includes it.
         let barrier = self.snapshot_barrier.clone();
-        let alone = Self::open_behind(barrier, std::slice::from_ref(attachment), self.replica_socket.clone());
+        let alone = Self::open_behind(
+            barrier,
+            std::slice::from_ref(attachment),
+            self.replica_socket.clone(),
+            self.vcpus,
+        );
         self.disks.extend(alone.disks.iter().cloned());
         alone
     }
@@ -310,6 +319,7 @@ impl VolumeSet {
         }
         disks.iter().for_each(|disk| disk.limiter.set(disk.attachment.limits));
         Ok(Self {
+            vcpus: self.vcpus,
             disks,
             snapshot_barrier: self.snapshot_barrier.clone(),
             replica_socket: self.replica_socket.clone(),
@@ -474,7 +484,7 @@ mod tests {
     async fn disks_that_came_while_the_machine_ran_go_on_whatever_order_the_pool_has_them_in() {
         let directory = tempfile::tempdir().unwrap();
         let known = attachments(&[(3, 4), (7, 4), (5, 4)]);
-        let volumes = VolumeSet::open(&known, directory.path().join("replica.sock"));
+        let volumes = VolumeSet::open(&known, directory.path().join("replica.sock"), 1);
         let new = volumes.with_attachments(attachments(&[(3, 6), (5, 6), (7, 6)])).unwrap();
         let found = new.disks.iter().map(|disk| (disk.attachment.volume.0, disk.attachment.epoch.0));
         assert_eq!(found.collect::<Vec<_>>(), [(3, 6), (7, 6), (5, 6)]);

@@ -26,8 +26,14 @@ use tokio::sync::oneshot;
 /// Minimum number of CPUs at which a process's volumes share a thread pool, instead of each having its own thread.
 const SHARED_FROM: usize = 4;
 
-/// Number of threads in the runtime that a process's volumes share.
-const SHARED_THREADS: usize = 2;
+/// Limits for the number of threads that a process's volumes share.
+const SHARED_THREADS_MIN: usize = 2;
+const SHARED_THREADS_MAX: usize = 8;
+
+/// Returns the number of shared threads: one for every two vCPUs, as far as the host has the CPUs.
+fn shared_threads(cpus: usize, vcpus: usize) -> usize {
+    (vcpus.min(cpus) / 2).clamp(SHARED_THREADS_MIN, SHARED_THREADS_MAX)
+}
 
 /// Runtime on which a volume's tasks run. If the volume has its own thread, dropping the last clone of this value also
 /// drops the remaining tasks.
@@ -47,9 +53,10 @@ impl Deref for VolumeRuntime {
 }
 
 /// Returns the runtime for a volume's tasks. Must be called inside a tokio runtime.
-pub fn of(volume: VolumeId) -> VolumeRuntime {
-    if available_parallelism().map_or(1, NonZero::get) >= SHARED_FROM {
-        return shared();
+pub fn of(volume: VolumeId, vcpus: u32) -> VolumeRuntime {
+    let cpus = available_parallelism().map_or(1, NonZero::get);
+    if cpus >= SHARED_FROM {
+        return shared(shared_threads(cpus, vcpus as usize));
     }
     start(volume).unwrap_or_else(|error| {
         tracing::warn!(%volume, %error, "can't start a dedicated thread for the volume; requests may be delayed");
@@ -57,13 +64,13 @@ pub fn of(volume: VolumeId) -> VolumeRuntime {
     })
 }
 
-/// Returns the runtime that all volumes share. Must be called inside a tokio runtime.
-fn shared() -> VolumeRuntime {
+/// Returns the runtime that all volumes share, which the first call sizes. Must be called inside a tokio runtime.
+fn shared(threads: usize) -> VolumeRuntime {
     // The shared runtime is never dropped, so its threads live as long as the process.
     static SHARED: OnceLock<Option<Runtime>> = OnceLock::new();
     let start = || {
         let mut builder = tokio::runtime::Builder::new_multi_thread();
-        let runtime = builder.worker_threads(SHARED_THREADS).thread_name("volumes").enable_all().build();
+        let runtime = builder.worker_threads(threads).thread_name("volumes").enable_all().build();
         runtime
             .inspect_err(
                 |error| tracing::warn!(%error, "can't create a runtime for dedicated volume threads"),
@@ -104,13 +111,20 @@ mod tests {
 
     const LONG: Duration = Duration::from_secs(30);
 
+    #[test]
+    fn shared_threads_follow_the_vcpus_and_the_host() {
+        let counts =
+            [(64, 0), (64, 4), (64, 8), (64, 64), (6, 64)].map(|(cpus, vcpus)| shared_threads(cpus, vcpus));
+        assert_eq!(counts, [2, 2, 4, 8, 3]);
+    }
+
     #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
     async fn volumes_that_hang_hold_up_no_request_of_the_daemon() {
         let (answers, (tell, told)) = (Arc::new(Mutex::new(())), channel());
         let hold = answers.lock().unwrap();
-        for _ in 0..SHARED_THREADS {
+        for _ in 0..SHARED_THREADS_MAX {
             let answers = answers.clone();
-            shared().spawn(async move { drop(answers.lock()) });
+            shared(SHARED_THREADS_MAX).spawn(async move { drop(answers.lock()) });
         }
         tokio::spawn(async move { tell.send(()) });
         let is_heard = told.recv_timeout(LONG);

@@ -140,6 +140,7 @@ impl Host {
             boot_id: "boot".to_owned(),
             capacity: None,
             faults: None,
+            threads: storage::default_server_threads(),
         };
         let authority = pool.clone();
         let server = tokio::task::spawn_blocking(move || ReplicaServer::open(options, authority));

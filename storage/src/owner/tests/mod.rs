@@ -158,6 +158,8 @@ impl Cluster {
             boot_id: "boot".to_owned(),
             capacity: None,
             faults: None,
+            // One remote replica has a single thread, and the others have several.
+            threads: [4, 1, 4][index].try_into().unwrap(),
         };
         let server = ReplicaServer::open(options, self.pool.clone()).unwrap();
         server.upgrade_format().await;
@@ -543,6 +545,7 @@ async fn a_folder_has_one_store_at_a_time_and_is_free_after_the_shutdown() {
         boot_id: "boot".to_owned(),
         capacity: None,
         faults: None,
+        threads: crate::default_server_threads(),
     };
     assert!(ReplicaServer::open(options(), cluster.pool.clone()).is_err(), "two stores on one log");
     let volume = cluster.own().await;

@@ -5,6 +5,7 @@
 mod transport;
 
 pub use transport::CLIENT_SOCKETS;
+pub(super) use transport::server_sockets;
 
 use quinn::Endpoint;
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
@@ -14,7 +15,7 @@ use rustls::server::ResolvesServerCert;
 use rustls::sign::CertifiedKey;
 use rustls::{CipherSuite, DigitallySignedStruct, SignatureScheme};
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime, pem::PemObject};
-use socket2::Domain;
+use socket2::{Domain, Socket};
 use sockets::Pacing;
 use std::fmt::Write as _;
 use std::fs::{self, File, OpenOptions};
@@ -94,7 +95,7 @@ impl ServerIdentity {
 /// Creates a listening endpoint that gets its certificates from `certificates` and tracks its tasks in `tasks`. The
 /// socket is released only when all of them have ended.
 pub(super) fn listen(
-    address: SocketAddr,
+    socket: Socket,
     certificates: Arc<dyn ResolvesServerCert>,
     tasks: &TaskTracker,
 ) -> io::Result<Endpoint> {
@@ -109,7 +110,7 @@ pub(super) fn listen(
     config.transport_config(Arc::new(transport::settings()));
     let tasks = tasks.clone();
     let spawn = Box::new(move |task| drop(tasks.spawn(task)));
-    sockets::endpoint(transport::server_socket(address)?, Some(config), Pacing::default(), spawn)
+    sockets::endpoint(socket, Some(config), Pacing::default(), spawn)
 }
 
 /// SHA-256 of a certificate.

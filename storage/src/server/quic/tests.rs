@@ -30,7 +30,8 @@ fn server() -> (Endpoint, ServerIdentity) {
     let dir = tempfile::tempdir().unwrap();
     let identity = ServerIdentity::load(dir.path()).unwrap();
     let certificates = Arc::new(One(identity.certified().unwrap()));
-    (listen(([127, 0, 0, 1], 0).into(), certificates, &TaskTracker::new()).unwrap(), identity)
+    let socket = server_sockets(([127, 0, 0, 1], 0).into(), 1).unwrap().remove(0);
+    (listen(socket, certificates, &TaskTracker::new()).unwrap(), identity)
 }
 
 #[test]

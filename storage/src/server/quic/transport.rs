@@ -59,21 +59,57 @@ pub(super) fn settings() -> TransportConfig {
     transport
 }
 
-/// Binds the server's socket. Its receive buffer holds a full window, because data that arrives while the thread is
-/// busy would otherwise be dropped and retransmitted.
-pub(super) fn server_socket(address: SocketAddr) -> io::Result<Socket> {
-    let socket = sockets::udp_socket(Domain::for_address(address), WINDOW_BYTES as usize)?;
-    socket.bind(&address.into())?;
-    Ok(socket)
+/// Binds `count` sockets to one address. The kernel delivers all datagrams of a peer to the same socket.
+///
+/// Each receive buffer holds a full window, because data that arrives while the threads are busy would otherwise be
+/// dropped and retransmitted.
+pub(crate) fn server_sockets(address: SocketAddr, count: usize) -> io::Result<Vec<Socket>> {
+    let open = || sockets::udp_socket(Domain::for_address(address), WINDOW_BYTES as usize);
+    // The first bind is exclusive, so that a second daemon fails instead of receiving a share of the traffic.
+    let first = open()?;
+    first.bind(&address.into())?;
+    first.set_reuse_port(count > 1)?;
+    let bound = first.local_addr()?;
+    let mut group = vec![first];
+    while group.len() < count {
+        let socket = open()?;
+        socket.set_reuse_port(true)?;
+        socket.bind(&bound)?;
+        group.push(socket);
+    }
+    Ok(group)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::{collections::BTreeMap, net::UdpSocket};
+
+    #[test]
+    fn peers_spread_over_a_group_that_no_second_server_can_join() {
+        const PEERS: usize = 128;
+        let group: Vec<UdpSocket> =
+            server_sockets(([127, 0, 0, 1], 0).into(), 4).unwrap().into_iter().map(Into::into).collect();
+        let address = group[0].local_addr().unwrap();
+        assert_eq!(server_sockets(address, 4).unwrap_err().kind(), io::ErrorKind::AddrInUse);
+        let peers: Vec<_> = (0..PEERS).map(|_| UdpSocket::bind("127.0.0.1:0").unwrap()).collect();
+        for peer in peers.iter().chain(&peers) {
+            peer.send_to(&[1], address).unwrap();
+        }
+        let mut sockets = BTreeMap::new();
+        for (index, socket) in group.iter().enumerate() {
+            socket.set_read_timeout(Some(Duration::from_millis(100))).unwrap();
+            while let Ok((_, peer)) = socket.recv_from(&mut [0]) {
+                assert_eq!(*sockets.entry(peer).or_insert(index), index, "{peer} has changed sockets");
+            }
+            assert!(sockets.values().any(|used| *used == index), "socket {index} has no peer");
+        }
+        assert_eq!(sockets.len(), PEERS);
+    }
 
     #[test]
     fn a_socket_of_the_daemon_holds_a_whole_window() {
-        let room = server_socket(([127, 0, 0, 1], 0).into()).unwrap().recv_buffer_size().unwrap();
+        let room = server_sockets(([127, 0, 0, 1], 0).into(), 1).unwrap()[0].recv_buffer_size().unwrap();
         // Expect twice the requested size, because the kernel doubles it to allow for its own bookkeeping.
         assert!(room >= 2 * WINDOW_BYTES as usize || !nix::unistd::geteuid().is_root(), "{room}");
     }

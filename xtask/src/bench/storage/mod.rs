@@ -9,7 +9,7 @@
 //! - [`engine`]: the store without a network.    - [`report`]: the results table.    - [`disk_idle`]: the wait between
 //!   runs.
 //! - [`aged`]: well-filled disks.    - [`wide`]: large volumes.
-//! - [`scenarios`]: rebuilds, placement, stalls and [`cold`] data.
+//! - [`scenarios`]: rebuilds, placement, stalls, [`threads`] and [`cold`] data.
 
 mod aged;
 mod ceph;
@@ -21,6 +21,7 @@ mod product;
 mod report;
 mod scenarios;
 pub(super) mod servers;
+mod threads;
 mod wide;
 
 use super::memory::FreeMemory;
@@ -118,6 +119,8 @@ enum Job {
     Spread,
     /// A replica with frequent stalls of 150 ms
     Stalls,
+    /// The busiest of four threads that receive the writes of 16 volumes
+    Threads,
     /// The upgrade of a disk that overwrites have filled under --released; runs only if named
     Wedged,
     RandomWrite,

@@ -3,7 +3,7 @@
 use super::fio::{self, Pattern, Target};
 use super::report::Row;
 use super::servers::written_by;
-use super::{Job, Options, aged, cold};
+use super::{Job, Options, aged, cold, threads};
 use crate::bench::Environment;
 use ::tests::vms::{PROBE_LIGHT, VmSpec};
 use ::tests::wait::wait_for;
@@ -18,7 +18,8 @@ type Start<'a> = &'a dyn Fn(usize) -> Result<Pool>;
 type Scenario = fn(Start<'_>, &Options) -> Result<f64>;
 
 /// Each scenario with its name, unit and upper limit.
-const SCENARIOS: [(Job, Scenario, &str, &str, f64); 4] = [
+const SCENARIOS: [(Job, Scenario, &str, &str, f64); 5] = [
+    (Job::Threads, threads::busiest_share, "busiest of four receiving threads", "%", 35.0),
     (Job::Cold, cold::cost, "CPU for a write beside 6.7 TB", "×", 1.2),
     (Job::Interrupted, interrupted_rebuild, "data written by an interrupted rebuild", "×", 1.2),
     (Job::Spread, template_spread, "usage spread with twelve VMs of a template", "points", 15.0),
@@ -36,13 +37,13 @@ pub(super) fn run(
     wants: impl Fn(&Job) -> bool,
 ) -> Result<Vec<Row>> {
     let mut rows = Vec::new();
-    for (_, scenario, name, unit, limit) in SCENARIOS.into_iter().filter(|(job, ..)| wants(job)) {
+    for (job, scenario, name, unit, limit) in SCENARIOS.into_iter().filter(|(job, ..)| wants(job)) {
         let measure =
             |released| scenario(&|hosts| aged::start(environment, options, hosts, released), options);
         println!("{name}");
         let ours = measure(None)?;
         rows.push(Row::new(name, unit, "allowed").at_most(ours, limit, 1.0));
-        if let Some(dir) = &options.released {
+        if let Some(dir) = options.released.as_ref().filter(|_| job != Job::Threads) {
             println!("the same with the release");
             match measure(Some(dir)) {
                 Ok(theirs) => rows.push(Row::new(name, unit, "release").at_most(ours, theirs, 1.0)),
