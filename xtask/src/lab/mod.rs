@@ -138,8 +138,7 @@ pub fn report(details: &Value) -> Result<()> {
 
 /// Runs the lab scenarios that replace the tests that a machine without KVM cannot run.
 pub fn stand_in() -> Result<()> {
-    // Use release builds: under emulation, three unoptimised daemons would leave no CPU time for their guests.
-    run(&STAND_IN, Profile::Release)
+    run(&STAND_IN, Profile::Dev)
 }
 
 /// Build profile, console mode and timeout of a lab run.

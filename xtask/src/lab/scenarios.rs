@@ -63,9 +63,9 @@ const SCENARIO: Scenario =
 /// outside the lab.
 pub const QUICK: [&str; 3] = ["linux", "hops", "agent"];
 
-/// Scenarios that `cargo xtask test --full` runs on a host without KVM. They include neither `tests` nor a chaos campaign:
-/// with three daemons under emulation, ten minutes of work takes hours.
-pub const STAND_IN: [&str; 8] = ["machine", "process", "linux", "bus", "hops", "agent", "demo", "pool"];
+/// Scenarios that `cargo xtask test --full` runs on a host without KVM. They use the development build. `bus` and
+/// the scenarios with a pool are left to `--long`, because a release build does not fit into the check's time limit.
+pub const STAND_IN: [&str; 5] = ["machine", "process", "linux", "hops", "agent"];
 
 /// Overall timeout of the quick scenarios, including package downloads; twice their duration on a slow host.
 pub const QUICK_SECONDS_MAX: u64 = 600;
@@ -278,7 +278,7 @@ pub static SCENARIOS: [Scenario; 31] = [
     Scenario {
         name: "process",
         about: "the tests of the VM process in isolation",
-        seconds: 900,
+        seconds: 1500,
         needs: &[Need::Pool, Need::Process],
         script: "exec sh /lab/tests.sh vm-process",
         ..SCENARIO
