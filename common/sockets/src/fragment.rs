@@ -89,6 +89,26 @@ impl Splitter {
     }
 }
 
+/// Joins the packet whose fragments begin `datagrams`, if they are complete and in order, as they usually are. This saves
+/// the [`Reassembler`]'s copy. Returns the bytes read, and the length of the packet in `buffer`.
+pub fn join_in_place(datagrams: &[u8], stride: usize, buffer: &mut [u8]) -> Option<(usize, usize)> {
+    let first = Header::from_bytes(*datagrams.first_chunk()?);
+    let packet =
+        buffer.get_mut(..first.length.into()).filter(|_| (1..=PACKET_BYTES_MAX).contains(&first.length))?;
+    let (mut read, mut filled) = (0, 0);
+    for (index, datagram) in (0..u64::BITS as u8).zip(datagrams.chunks(stride)) {
+        let expected = Header { index, offset: filled as u16, ..first };
+        let rest = datagram.strip_prefix(&expected.to_bytes())?;
+        let bytes = rest.len().min(packet.len() - filled);
+        packet[filled..][..bytes].copy_from_slice(&rest[..bytes]);
+        (read, filled) = (read + datagram.len(), filled + bytes);
+        if filled == packet.len() {
+            return Some((read, filled));
+        }
+    }
+    None
+}
+
 /// A packet of which some fragments have arrived.
 #[derive(Debug)]
 struct Incomplete {
@@ -243,6 +263,21 @@ mod tests {
                 let fragment = [&header.to_bytes()[..], &pattern(bytes)].concat();
                 prop_assert!(reassembler.add(peer(1), &fragment[..bytes]).is_none_or(|it| it.len() <= PACKET));
             }
+        }
+    }
+
+    #[test]
+    fn only_complete_and_ordered_fragments_are_joined_in_place() {
+        let packets: Vec<u8> = (0..9000_u32).map(|at| (at % 251) as u8).collect();
+        let (mut splitter, mut buffer) = (Splitter::default(), [0; 5001]);
+        let (datagrams, stride) = splitter.split(&packets, 5001, 1472);
+        assert_eq!(join_in_place(datagrams, stride, &mut buffer), Some((4 * stride, 5001)));
+        assert_eq!(buffer, packets[..5001]);
+        assert_eq!(join_in_place(datagrams, stride, &mut buffer[1..]), None);
+        let fragments: Vec<_> = datagrams.chunks(stride).collect();
+        for order in [&[0, 1, 2][..], &[1, 2, 3, 0], &[0, 2, 1, 3], &[0, 1, 1, 3], &[0, 5, 2, 3]] {
+            let received: Vec<u8> = order.iter().flat_map(|at| fragments[*at]).copied().collect();
+            assert_eq!(join_in_place(&received, stride, &mut buffer), None, "{order:?}");
         }
     }
 }

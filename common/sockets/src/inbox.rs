@@ -1,6 +1,6 @@
 //! Holds the messages of one receive call, and hands them to quinn as whole packets.
 
-use crate::fragment::{Reassembler, is_fragment};
+use crate::fragment::{Reassembler, is_fragment, join_in_place};
 use quinn::udp::RecvMeta;
 use std::io::{self, IoSliceMut};
 
@@ -53,7 +53,9 @@ impl Inbox {
             let message = self.messages[self.unread.start];
             let rest = &self.buffer[self.unread.start * MESSAGE_BYTES_MAX..][self.offset..message.len];
             let stride = message.stride.max(1);
-            let (read, taken) = if is_fragment(rest) {
+            let (read, taken) = if let Some((read, len)) = join_in_place(rest, stride, buffer) {
+                (read, Some((len, len)))
+            } else if is_fragment(rest) {
                 let fragment = &rest[..rest.len().min(stride)];
                 let packet = self.reassembler.add(message.addr, fragment);
                 (fragment.len(), packet.and_then(|packet| copy(packet, buffer)).map(|len| (len, len)))

@@ -139,10 +139,12 @@ impl AsyncUdpSocket for QuicSocket {
                     ready.clear_ready();
                 }
             }
-            // quinn copies the packet again. Using only its first buffer keeps that copy in the CPU's fastest cache.
-            if let Some(taken) = inbox.take(&mut buffers[0]) {
-                meta[0] = taken;
-                return Poll::Ready(Ok(1));
+            // quinn may acknowledge after each call, so fewer packets would mean more sends, and more wakeups of the peer.
+            let slots = buffers.iter_mut().zip(&mut *meta);
+            let count =
+                slots.map_while(|(buffer, meta)| inbox.take(buffer).map(|taken| *meta = taken)).count();
+            if count > 0 {
+                return Poll::Ready(Ok(count));
             }
         }
         cx.waker().wake_by_ref();
@@ -227,6 +229,16 @@ mod tests {
             assert!(receive(&theirs, contents.len()).await.iter().eq(contents.chunks(packet_bytes)));
             assert_eq!(ours.max_transmit_segments(), packets_per_call);
         }
+    }
+
+    #[tokio::test]
+    async fn the_packets_of_one_send_reach_quinn_in_one_call() {
+        let (ours, theirs) = (socket(Pacing::default()), socket(Pacing::default()));
+        ours.try_send(&transmit(&theirs, &vec![0x41; 3 * PACKET], PACKET)).unwrap();
+        let (mut space, mut meta) = (vec![0; 4 * PACKET], [RecvMeta::default(); 4]);
+        let mut buffers: Vec<_> = space.chunks_mut(PACKET).map(IoSliceMut::new).collect();
+        assert_eq!(poll_fn(|cx| theirs.poll_recv(cx, &mut buffers, &mut meta)).await.unwrap(), 3);
+        assert_eq!(meta.map(|it| it.len), [PACKET, PACKET, PACKET, 0]);
     }
 
     #[tokio::test]
