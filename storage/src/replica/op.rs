@@ -129,6 +129,20 @@ pub enum OpKind {
     Resume { upto: Tail },
 }
 
+impl OpKind {
+    /// Returns the size of the blocks that the operation carries.
+    pub(super) fn data_bytes(&self) -> usize {
+        let bytes =
+            |content: &Option<HashedBlocks>| content.as_ref().map_or(0, |content| content.data().len());
+        match self {
+            Self::Write { content, .. } => bytes(content),
+            Self::Copy { runs } => runs.iter().map(|run| bytes(&run.content)).sum(),
+            Self::Repair { data, .. } => data.len(),
+            _ => 0,
+        }
+    }
+}
+
 /// A run of consecutive blocks with the same version, copied from another replica. If `content` is `None`, the blocks
 /// are zeros.
 #[derive(Debug, Clone)]

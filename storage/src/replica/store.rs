@@ -13,6 +13,7 @@ use super::promise::Promises;
 use super::read::reader::Reader;
 use super::state::Session;
 pub use super::worker::WatermarkSink;
+use super::worker::fair_queue::FairQueue;
 use super::worker::{Completer, Done, InlineWrite, OpWaiter, Worker};
 use crate::log::{Disk, LogError};
 use crate::types::ReplicaHistory;
@@ -66,7 +67,7 @@ fn ended() -> OpError {
 }
 
 enum Message {
-    Ops(Vec<Op<OpWaiter>>),
+    Ops(VolumeId, Vec<Op<OpWaiter>>),
     Attach {
         volume: VolumeId,
         epoch: Epoch,
@@ -157,7 +158,7 @@ impl Store {
             InlineWrite::Written { call: false } => {}
             // Wake the store's thread. If its queue is full, the thread is running anyway and needs no wakeup.
             InlineWrite::Written { call: true } => drop(self.messages.try_send(Message::Wake)),
-            InlineWrite::Declined(ops) => self.send(Message::Ops(ops)).await,
+            InlineWrite::Declined(ops) => self.send(Message::Ops(volume, ops)).await,
         }
     }
 
@@ -165,7 +166,7 @@ impl Store {
     pub async fn begin(&self, volume: VolumeId, session: Session, kind: OpKind) -> PendingOp {
         let (done, answer) = oneshot::channel();
         let op = Op { volume, session, kind, waiter: OpWaiter::Done(done) };
-        self.send(Message::Ops(vec![op])).await;
+        self.send(Message::Ops(volume, vec![op])).await;
         PendingOp(answer)
     }
 
@@ -236,14 +237,53 @@ enum Wait {
     Timeout(Duration),
 }
 
-fn run(worker: &Worker, mut queue: mpsc::Receiver<Message>) -> Result<(), LogError> {
+/// The messages that wait for the store's thread.
+struct Inbox {
+    channel: mpsc::Receiver<Message>,
+    ops: FairQueue<Message>,
+    /// A message that may affect several volumes. It runs after all earlier operations, and before all later ones.
+    barrier: Option<Message>,
+}
+
+impl Inbox {
+    fn add(&mut self, now: Instant, message: Message) {
+        match &message {
+            Message::Ops(volume, ops) => {
+                self.ops.push(now, *volume, ops.iter().map(|op| op.kind.data_bytes()).sum(), message)
+            }
+            Message::Wake => {}
+            _ => self.barrier = Some(message),
+        }
+    }
+
+    /// Returns the next message of the current batch.
+    fn next(&mut self, now: Instant) -> Option<Message> {
+        while self.barrier.is_none()
+            && self.ops.len() < MESSAGES_MAX
+            && let Ok(message) = self.channel.try_recv()
+        {
+            self.add(now, message);
+        }
+        if self.ops.len() == 0 { self.barrier.take() } else { self.ops.pop(now) }
+    }
+
+    fn has_backlog(&self) -> bool {
+        self.ops.len() > 0 || self.barrier.is_some()
+    }
+}
+
+fn run(worker: &Worker, channel: mpsc::Receiver<Message>) -> Result<(), LogError> {
+    let mut queue = Inbox { channel, ops: FairQueue::new(), barrier: None };
     let waits =
         tokio::runtime::Builder::new_current_thread().enable_time().build().map_err(LogError::List)?;
     let (mut wait, mut bursts) = (Wait::Timeout(QUIET), BurstDetector::new(Instant::now()));
     loop {
         let received = match wait {
-            Wait::Message => Ok(queue.blocking_recv()),
-            Wait::Timeout(time) => waits.block_on(async { tokio::time::timeout(time, queue.recv()).await }),
+            _ if queue.has_backlog() => Ok(Some(Message::Wake)),
+            Wait::Message => Ok(queue.channel.blocking_recv()),
+            Wait::Timeout(time) => {
+                waits.block_on(async { tokio::time::timeout(time, queue.channel.recv()).await })
+            }
         };
         let Some(mut desk) = worker.lock_engine()? else { return Ok(()) };
         let owed = desk.mark_awake();
@@ -264,7 +304,7 @@ fn run(worker: &Worker, mut queue: mpsc::Receiver<Message>) -> Result<(), LogErr
                 let mut teller = Completer::default();
                 desk.engine.commit(&mut |waiter, completion| teller.complete(waiter, completion))?;
                 teller.send();
-                desk.engine.tidy_layers_while(|| queue.is_empty());
+                desk.engine.tidy_layers_while(|| queue.channel.is_empty());
                 Duration::ZERO
             }
         };
@@ -294,15 +334,17 @@ fn work(
     worker: &Worker,
     engine: &mut Engine<OpWaiter>,
     first: Message,
-    queue: &mut mpsc::Receiver<Message>,
+    queue: &mut Inbox,
 ) -> Result<Next, LogError> {
     let mut teller = Completer::default();
     let tell = &mut |waiter, completion| teller.complete(waiter, completion);
-    let (mut next, mut messages) = (Some(first), 0);
+    let now = Instant::now();
+    queue.add(now, first);
+    let (mut next, mut messages) = (queue.next(now), 0);
     while let Some(message) = next {
-        messages += usize::from(!matches!(message, Message::Wake));
+        messages += 1;
         match message {
-            Message::Ops(ops) => {
+            Message::Ops(_, ops) => {
                 for op in ops {
                     engine.gather(op, tell)?;
                 }
@@ -322,11 +364,12 @@ fn work(
                 return engine.checkpoint().map(|()| Next::End);
             }
         }
-        next = if engine.has_capacity() { queue.try_recv().ok() } else { None };
+        next = if engine.has_capacity() { queue.next(now) } else { None };
     }
     let share = engine.write(tell)?;
     teller.send();
     worker.count_done(messages);
+    queue.ops.end_batch(now.elapsed());
     engine.upkeep(share)?;
     Ok(Next::GoOn)
 }

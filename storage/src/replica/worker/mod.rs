@@ -14,6 +14,8 @@
 //! Invariants: a connection's operations are written in submission order, by whichever thread. Only one thread uses the
 //! engine at a time, and none after an error.
 
+pub(super) mod fair_queue;
+
 use super::engine::Engine;
 use super::op::{Op, OpCompletion, OpError, OpKind, Watermark};
 use super::upkeep_state::UpkeepBudget;
@@ -262,8 +264,7 @@ impl std::ops::DerefMut for EngineGuard<'_> {
 
 fn is_small(ops: &[Op<OpWaiter>]) -> bool {
     let bytes = |op: &Op<OpWaiter>| match &op.kind {
-        OpKind::Write { content, .. } => content.as_ref().map_or(0, |content| content.data().len()),
-        OpKind::Flush => 0,
+        OpKind::Write { .. } | OpKind::Flush => op.kind.data_bytes(),
         // Count any other operation as too large to run inline: it either needs its own batch, or no guest is waiting
         // for it.
         _ => SMALL_BYTES + 1,

@@ -217,3 +217,27 @@ async fn the_garbage_of_a_burst_is_collected_without_further_writes() {
     };
     assert!(in_use < 2.1, "the log is {in_use} times its live data");
 }
+
+#[tokio::test]
+async fn a_light_write_overtakes_the_backlog_of_another_volume() {
+    let (mut pair, light) = (Pair::on(RamDisk::with_segments(4096)).await, VolumeId(6));
+    let store = pair.store.clone();
+    let Attached { session, .. } = store.attach(light, EPOCH, ReplicaHistory::Blank).await.unwrap();
+    let (sink, mut marks) = watch::channel(Watermark::default());
+    let engine = store.worker().lock_engine().unwrap();
+    for _ in 0..8 {
+        let write = pair.write(0, (1 << 20) / BLOCK_BYTES);
+        pair.submit(vec![write]).await;
+    }
+    let tail = Tail { epoch: EPOCH, sequence: Sequence(1) };
+    let write = OpKind::Write { tail, first: BlockIndex(0), count: 1, content: None };
+    store.submit(light, session, vec![write], &Arc::new(sink)).await;
+    // The borrow stops the store's thread when it acknowledges the light write.
+    let stop = marks.borrow();
+    drop(engine);
+    let ahead = pair.marks.wait_for(|mark| mark.written > Sequence(0)).await.unwrap().written;
+    assert!(ahead <= Sequence(1), "{ahead} MiB were written with the light write or before it");
+    drop(stop);
+    marks.wait_for(|mark| mark.written == Sequence(1)).await.unwrap();
+    assert_eq!(pair.written().await.refused, None);
+}
