@@ -5,58 +5,36 @@
 
 use kvm_bindings::{
     KVM_CAP_MANUAL_DIRTY_LOG_PROTECT2, KVM_DIRTY_LOG_INITIALLY_SET, KVM_DIRTY_LOG_MANUAL_PROTECT_ENABLE,
-    kvm_clear_dirty_log, kvm_clear_dirty_log__bindgen_ty_1, kvm_enable_cap,
+    kvm_clear_dirty_log, kvm_clear_dirty_log__bindgen_ty_1, kvm_dirty_log, kvm_enable_cap,
 };
 use kvm_ioctls::VmFd;
 use std::io;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use vmm_sys_util::ioctl::ioctl_with_ref;
 use vmm_sys_util::ioctl_iowr_nr;
 
 /// The ioctl type number of KVM.
 const KVMIO: u32 = 0xAE;
 
+vmm_sys_util::ioctl_iow_nr!(KVM_GET_DIRTY_LOG, KVMIO, 0x42, kvm_dirty_log);
 ioctl_iowr_nr!(KVM_CLEAR_DIRTY_LOG, KVMIO, 0xc0, kvm_clear_dirty_log);
 
 /// `KVM_CLEAR_DIRTY_LOG` requires a multiple of this many pages, unless the range reaches the end of the memory slot.
 pub const CLEAR_GRANULE_PAGES: u64 = 64;
 
-/// Dirty bitmap of the pages that devices wrote. As with KVM's log of guest writes, fetching doesn't clear it.
-#[derive(Default)]
-pub struct DeviceWrites {
-    /// One dirty bitmap per KVM memory slot, with 64 pages per word.
-    slots: Mutex<Vec<Vec<u64>>>,
-}
-
-impl DeviceWrites {
-    /// Clears the dirty bitmaps of all KVM memory slots.
-    pub fn reset(&self) {
-        self.slots().clear();
-    }
-
-    /// Merges the newly `written` pages into the memory slot's dirty bitmap, and ORs that bitmap into `words`.
-    pub fn fetch(&self, slot: usize, written: Vec<u64>, words: &mut [u64]) {
-        let mut slots = self.slots();
-        if slots.len() <= slot {
-            slots.resize(slot + 1, Vec::new());
-        }
-        let kept = &mut slots[slot];
-        kept.resize(kept.len().max(written.len()), 0);
-        kept.iter_mut().zip(written).for_each(|(kept, written)| *kept |= written);
-        words.iter_mut().zip(&*kept).for_each(|(word, kept)| *word |= kept);
-    }
-
-    /// Clears the dirty bits that are set in `words` from the device-write bitmap of memory slot `slot`, starting at
-    /// word `first`.
-    pub fn clear(&self, slot: usize, first: usize, words: &[u64]) {
-        if let Some(kept) = self.slots().get_mut(slot).and_then(|kept| kept.get_mut(first..)) {
-            kept.iter_mut().zip(words).for_each(|(kept, word)| *kept &= !word);
-        }
-    }
-
-    fn slots(&self) -> MutexGuard<'_, Vec<Vec<u64>>> {
-        self.slots.lock().unwrap_or_else(PoisonError::into_inner)
-    }
+/// Copies a slot's dirty log into `words`. `kvm-ioctls` would allocate a buffer for each call, whose page faults take
+/// longer than the copy.
+///
+/// # Errors
+/// The slot has no dirty log.
+///
+/// # Safety
+/// `words` must have a bit for each page of the slot.
+pub unsafe fn fetch(vm: &VmFd, slot: u32, words: &mut [u64]) -> io::Result<()> {
+    let mut log = kvm_dirty_log { slot, ..Default::default() };
+    log.__bindgen_anon_1.dirty_bitmap = words.as_mut_ptr().cast();
+    // SAFETY: the descriptor is a VM, and the kernel writes only the words that cover the slot.
+    let result = unsafe { ioctl_with_ref(vm, KVM_GET_DIRTY_LOG(), &log) };
+    if result == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
 }
 
 /// Enables manual dirty log protection. Must be called before dirty logging starts on any slot.

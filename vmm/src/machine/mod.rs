@@ -21,7 +21,7 @@ use crate::bus::{Bus, POWER_BUTTON_IRQ, SERIAL_IRQ};
 use crate::config::MachineConfig;
 use crate::cpu::{model::CpuModel, reset};
 use crate::devices::{self, Connector, interrupt};
-use crate::dirty::{self, DeviceWrites};
+use crate::dirty;
 use crate::error::{MachineError, kvm, system};
 use crate::host;
 use crate::memory::Memory;
@@ -76,7 +76,8 @@ pub struct Machine {
     cpuids: Mutex<Vec<Vec<kvm_cpuid_entry2>>>,
     msrs: HostMsrs,
     logging: AtomicBool,
-    device_writes: DeviceWrites,
+    /// Buffer for the dirty log of one slot.
+    dirty_words: Mutex<Vec<u64>>,
     boot_notes: OnceLock<Vec<String>>,
 }
 
@@ -136,7 +137,7 @@ impl Machine {
             cpuids: Mutex::default(),
             msrs: HostMsrs { indices: reset::saved_msrs(msrs.as_slice(), config.version), fresh: Vec::new() },
             logging: AtomicBool::new(false),
-            device_writes: DeviceWrites::default(),
+            dirty_words: Mutex::default(),
             boot_notes: OnceLock::new(),
         };
         machine.add_vcpus(&config, &cpu)?;
@@ -469,7 +470,6 @@ impl Machine {
         for (region, _) in self.memory.regions() {
             region.get_mmap().bitmap().reset();
         }
-        self.device_writes.reset();
         self.slots.set_flags(KVM_MEM_LOG_DIRTY_PAGES)?;
         self.logging.store(true, Ordering::SeqCst);
         Ok(())
@@ -508,34 +508,38 @@ impl Machine {
     /// # Errors
     /// KVM fails to return the dirty log.
     pub fn fetch_dirty(&self, mut merge: impl FnMut(PageIndex, &[u64])) -> Result<(), MachineError> {
+        let mut buffer = self.dirty_words.lock().unwrap_or_else(PoisonError::into_inner);
         for (slot, (region, first)) in self.memory.regions().enumerate() {
             let len = usize::try_from(region.len()).expect("the region is mapped");
             let number = u32::try_from(slot).expect("a few slots");
+            let count = len.div_ceil(64 * types::limits::BLOCK_BYTES);
+            if buffer.len() < count {
+                *buffer = vec![0; count];
+            }
+            let words = &mut buffer[..count];
             // A memory region that isn't mapped into the guest has no KVM dirty log. Only devices can write to it, and
             // their writes are added below.
-            let mut words = if self.slots.is_mapped(slot) {
-                self.vm.get_dirty_log(number, len).map_err(kvm("return the dirty log"))?
+            if self.slots.is_mapped(slot) {
+                // SAFETY: the slot is this region, which `words` covers.
+                unsafe { dirty::fetch(&self.vm, number, words) }.map_err(system("fetch the dirty log"))?;
             } else {
-                vec![0; len.div_ceil(64 * types::limits::BLOCK_BYTES)]
-            };
-            self.device_writes.fetch(slot, region.get_mmap().bitmap().get_and_reset(), &mut words);
-            if Sabotage::DirtyBitsLost.is_on() && self.slots.is_mapped(slot) {
-                self.lose_bits(slot, &mut words)?;
+                words.fill(0);
             }
-            merge(first, &words);
+            region.get_mmap().bitmap().fetch(words);
+            if Sabotage::DirtyBitsLost.is_on() && self.slots.is_mapped(slot) {
+                self.lose_bits(first, words)?;
+            }
+            merge(first, words);
         }
         Ok(())
     }
 
     /// Fault injection: clears one bit in each dirty bitmap word that is neither all zeros nor all ones.
-    fn lose_bits(&self, slot: usize, words: &mut [u64]) -> Result<(), MachineError> {
-        let number = u32::try_from(slot).expect("a few slots");
+    fn lose_bits(&self, first: PageIndex, words: &mut [u64]) -> Result<(), MachineError> {
         for (index, word) in words.iter_mut().enumerate().filter(|(_, word)| ![0, u64::MAX].contains(*word)) {
             let lost = 1 << word.trailing_zeros();
             *word &= !lost;
-            self.device_writes.clear(slot, index, &[lost]);
-            dirty::clear(&self.vm, number, index as u64 * 64, 64, &[lost])
-                .map_err(system("clear the dirty log"))?;
+            self.clear_dirty(PageIndex(first.0 + index as u64 * 64), &[lost])?;
         }
         Ok(())
     }
@@ -561,7 +565,7 @@ impl Machine {
             })?;
             let first_word = usize::try_from((start - region_first.0) / 64).expect("the region is mapped");
             let words = &words[skip..];
-            self.device_writes.clear(slot, first_word, words);
+            region.get_mmap().bitmap().clear(first_word, words);
             if !self.slots.is_mapped(slot) {
                 continue;
             }

@@ -11,6 +11,10 @@
 //! Invariant: every write through [`GuestRam`] sets the page's bit in the region's own bitmap. KVM's dirty log sees
 //! only vCPU writes, so device writes would otherwise be missed.
 
+mod device_writes;
+
+pub use device_writes::DeviceWrites;
+
 use crate::memory_error::MemoryError;
 use crate::{huge_pages, memory_file};
 use bytes::Bytes;
@@ -27,14 +31,14 @@ use std::sync::{Arc, Mutex, PoisonError};
 use types::limits::BLOCK_BYTES;
 use types::page::{PART_BYTES_MIN, size_with_hotplug, whole_size};
 use types::{ByteCount, MemoryPages, PageIndex};
-use vm_memory::bitmap::AtomicBitmap;
+use vm_memory::bitmap::Bitmap as _;
 use vm_memory::{Bytes as _, GuestRegionMmap};
 use vm_memory::{
     FileOffset, GuestAddress, GuestMemoryBackend, GuestMemoryMmap, GuestMemoryRegion, MemoryRegionAddress,
 };
 
 /// Guest memory with the bitmap of device writes.
-pub type GuestRam = GuestMemoryMmap<AtomicBitmap>;
+pub type GuestRam = GuestMemoryMmap<DeviceWrites>;
 
 /// End of low memory. The range from here to 4 GiB is reserved for devices.
 pub const LOW_MEMORY_END: u64 = 3 << 30;
@@ -240,7 +244,7 @@ impl Memory {
     }
 
     /// Iterates over the memory regions, each with the index of its first page.
-    pub(crate) fn regions(&self) -> impl Iterator<Item = (&GuestRegionMmap<AtomicBitmap>, PageIndex)> {
+    pub(crate) fn regions(&self) -> impl Iterator<Item = (&GuestRegionMmap<DeviceWrites>, PageIndex)> {
         let mut next = 0;
         self.ram.iter().map(move |region| {
             let first = PageIndex(next);
@@ -265,6 +269,15 @@ impl Memory {
         Ok(found)
     }
 
+    /// Returns the first resident page of `range`. Unlike [`Self::resident`], it does not scan resident memory.
+    ///
+    /// # Errors
+    /// The memory file can't be examined.
+    pub fn first_resident(&self, range: Range<PageIndex>) -> Result<Option<PageIndex>, MemoryError> {
+        let found = self.seek(range.start.0 * PAGE, libc::SEEK_DATA)?;
+        Ok(found.map(|offset| PageIndex(offset / PAGE)).filter(|page| *page < range.end))
+    }
+
     /// Returns the first data extent of the file within a byte range.
     fn data_within(&self, range: Range<u64>) -> Result<Option<Range<u64>>, MemoryError> {
         // `known_data` caches the last data extent found, and stays valid until `zero_pages` resets it. Holes are never
@@ -276,6 +289,10 @@ impl Memory {
                 Some(found) => data = found,
                 None => return Ok(None),
             }
+        }
+        // The verification in a migration's pause asks for single pages, and must not wait for a scan.
+        if range.end - data == PAGE {
+            return Ok(Some(data..range.end));
         }
         if !known.contains(&data) {
             *known = data..self.seek(data, libc::SEEK_HOLE)?.unwrap_or(self.size.0);
@@ -450,7 +467,7 @@ impl Memory {
         may_go_on: impl Fn() -> bool,
     ) -> Result<bool, MemoryError> {
         let outside = || MemoryError::Map { cause: format!("{:#x} is outside of guest memory", address.0) };
-        let within = |region: &GuestRegionMmap<AtomicBitmap>| {
+        let within = |region: &GuestRegionMmap<DeviceWrites>| {
             address.0.checked_sub(region.start_addr().0).filter(|offset| *offset < region.len())
         };
         let mut regions = self.regions().filter_map(|(region, first)| Some((within(region)?, region, first)));
@@ -468,7 +485,7 @@ impl Memory {
             let start = next;
             next = end.min(start + STEP_PAGES);
             self.zero_pages(PageIndex(first.0 + start)..PageIndex(first.0 + next))?;
-            region.get_mmap().bitmap().set_addr_range(bytes(start), bytes(next - start));
+            region.get_mmap().bitmap().mark_dirty(bytes(start), bytes(next - start));
         }
         Ok(true)
     }
@@ -488,7 +505,7 @@ impl Memory {
         first: PageIndex,
         len: usize,
         mut act: impl FnMut(
-            &GuestRegionMmap<AtomicBitmap>,
+            &GuestRegionMmap<DeviceWrites>,
             MemoryRegionAddress,
             Range<usize>,
         ) -> Result<(), MemoryError>,
@@ -512,7 +529,7 @@ impl Memory {
 
 /// Disables transparent huge pages for faults on this mapping, so that a guest occupies only the host memory that it
 /// touches.
-fn keep_faults_small(region: &GuestRegionMmap<AtomicBitmap>) {
+fn keep_faults_small(region: &GuestRegionMmap<DeviceWrites>) {
     let length = usize::try_from(region.len()).expect("it is mapped");
     // SAFETY: the range is exactly one of our mappings, and the advice changes no content.
     let advised = unsafe { libc::madvise(region.as_ptr().cast(), length, libc::MADV_NOHUGEPAGE) };

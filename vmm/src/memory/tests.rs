@@ -115,3 +115,15 @@ fn ranges_outside_are_refused() {
     assert!(Memory::new(ByteCount(0)).is_err());
     assert!(Memory::new(ByteCount(4097)).is_err());
 }
+
+#[test]
+fn the_queries_of_a_pause_do_not_search_for_a_hole() {
+    let memory = Memory::new(ByteCount(16 << 20)).unwrap();
+    let pages = |start, end| PageIndex(start)..PageIndex(end);
+    memory.write_pages(PageIndex(5), &[7; 3 * BLOCK_BYTES]).unwrap();
+    let found =
+        [pages(0, 5), pages(0, 6), pages(6, 99), pages(8, 99)].map(|it| memory.first_resident(it).unwrap());
+    assert_eq!(found, [None, Some(PageIndex(5)), Some(PageIndex(6)), None]);
+    assert_eq!(memory.resident(pages(6, 7)).unwrap(), [pages(6, 7)]);
+    assert!(memory.known_data.lock().unwrap().is_empty());
+}
