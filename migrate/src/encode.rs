@@ -11,7 +11,7 @@
 //! encoding is chosen per page; [`crate::held`] finds the pages whose content need not be sent.
 
 use crate::{
-    bitmap::{PageBitmap, WORD_PAGES},
+    bitmap::{CHUNK_WORDS, PageBitmap, WORD_PAGES},
     codec::Codec,
     compression::Compressor,
     held::{Deltas, Shortcut, TargetContents},
@@ -26,10 +26,6 @@ use crate::{
 use bytes::Bytes;
 use std::ops::Range;
 use types::PageIndex;
-
-/// Bitmap words per chunk, which makes 4 MiB of guest memory per dirty-log clear. Larger chunks are read longer after
-/// their clear, so more pages are sent twice; smaller chunks need more calls.
-pub(crate) const CHUNK_WORDS: usize = 16;
 
 /// Number of guest pages in a chunk, the unit in which the dirty log is cleared and pages are read.
 const CHUNK_PAGES: u64 = CHUNK_WORDS as u64 * WORD_PAGES;
@@ -135,9 +131,13 @@ pub fn send_round<V: SourceVm, S: BatchSink>(
     let mut encoder =
         Encoder { round, lanes, totals, held, sink, scratch: Vec::new(), expected: PagePrediction::Plain };
     let mut left = pages.count_in(start..end);
-    for first_word in (start..end).step_by(CHUNK_WORDS) {
-        let words = first_word..(first_word + CHUNK_WORDS).min(end);
-        let lane = first_word / CHUNK_WORDS % encoder.lanes.len();
+    let chunks: Vec<_> = if scope == RoundScope::Everything {
+        (start..end).step_by(CHUNK_WORDS).map(|first| first..(first + CHUNK_WORDS).min(end)).collect()
+    } else {
+        pages.used_chunks(start..end).collect()
+    };
+    for words in chunks {
+        let lane = words.start / CHUNK_WORDS % encoder.lanes.len();
         if scope == RoundScope::Everything {
             for gap in pages.gaps(words.clone()) {
                 encoder.unchanged(lane, gap.start.0..gap.end.0)?;
@@ -148,7 +148,14 @@ pub fn send_round<V: SourceVm, S: BatchSink>(
         if scope != RoundScope::Last {
             vm.clear_dirty(words.start, &pages.words()[words.clone()])?;
         }
-        let resident = vm.resident(first.start..last.end)?;
+        let resident = if scope == RoundScope::Everything {
+            vm.resident(first.start..last.end)?
+        } else {
+            // Dirty pages are rarely absent, and the search for the next absent page may scan all memory.
+            let tail =
+                |run: &Range<PageIndex>| Ok(vm.first_resident(run.clone())?.map(|first| first..run.end));
+            runs.iter().map(tail).filter_map(Result::transpose).collect::<Result<_, VmError>>()?
+        };
         for run in &runs {
             encoder.run(vm, lane, run, &resident)?;
             left -= run.end.0 - run.start.0;

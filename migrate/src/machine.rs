@@ -80,6 +80,14 @@ pub trait SourceVm: Send + Sync + 'static {
     /// The memory object can't be examined.
     fn resident(&self, range: Range<PageIndex>) -> Result<Vec<Range<PageIndex>>, VmError>;
 
+    /// Returns the first resident page of `range`. Called in the pause, so its time must not depend on the memory size.
+    ///
+    /// # Errors
+    /// The memory object can't be examined.
+    fn first_resident(&self, range: Range<PageIndex>) -> Result<Option<PageIndex>, VmError> {
+        Ok(self.resident(range)?.first().map(|run| run.start))
+    }
+
     /// Copies whole pages into `out`, whose length is a multiple of the page size. A page that the guest writes
     /// concurrently may be torn, but is then dirty.
     ///

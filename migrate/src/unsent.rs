@@ -4,7 +4,7 @@
 //! faulted page is sent immediately even if the background sender has taken it, because background pages can sit in
 //! queues for a long time; the target drops the second copy.
 
-use crate::bitmap::{PageBitmap, WORD_PAGES};
+use crate::bitmap::{CHUNK_WORDS, PageBitmap, WORD_PAGES};
 use std::{
     ops::Range,
     sync::atomic::{AtomicU64, AtomicUsize, Ordering},
@@ -14,15 +14,18 @@ use types::PageIndex;
 /// Size of one chunk of the background post-copy transfer, in bitmap words: 1 MiB of guest memory. Smaller chunks
 /// follow the guest's accesses more closely but need more calls.
 const PIECE_WORDS: usize = 4;
+const _: () = assert!(CHUNK_WORDS.is_multiple_of(PIECE_WORDS));
 
 /// Lock-free set of unsent post-copy pages. Pages are only ever removed.
 #[derive(Debug)]
 pub struct Unsent {
+    /// The bitmap index of each entry in `words` and `urgent`, ascending. Unused chunks have no entries.
+    indexes: Vec<usize>,
     words: Vec<AtomicU64>,
     /// Bitmap of the missing pages that have not yet been sent urgently, that is, in response to a page fault on the
     /// target.
     urgent: Vec<AtomicU64>,
-    /// Index of the bitmap word at which the background sender continues. A page fault moves it to the faulted page,
+    /// Entry of `words` at which the background sender continues. A page fault moves it to the faulted page,
     /// since the next faults are likely nearby.
     next: AtomicUsize,
 }
@@ -31,20 +34,16 @@ impl Unsent {
     /// Creates a set in which all of `pages` are unsent.
     #[must_use]
     pub fn new(pages: &PageBitmap) -> Self {
-        Self {
-            words: pages.words().iter().map(|word| AtomicU64::new(*word)).collect(),
-            urgent: pages.words().iter().map(|word| AtomicU64::new(*word)).collect(),
-            next: AtomicUsize::new(0),
-        }
+        let indexes: Vec<_> = pages.used_chunks(0..pages.words().len()).flatten().collect();
+        let copy = || indexes.iter().map(|at| AtomicU64::new(pages.words()[*at])).collect();
+        Self { words: copy(), urgent: copy(), indexes, next: AtomicUsize::new(0) }
     }
 
     /// Marks a page that the target faulted on as sent urgently. Returns false if it was marked before or was never
     /// missing.
     pub fn take(&self, page: PageIndex) -> bool {
-        let index = (page.0 / WORD_PAGES) as usize;
-        let (Some(word), Some(urgent)) = (self.words.get(index), self.urgent.get(index)) else {
-            return false;
-        };
+        let Ok(index) = self.indexes.binary_search(&((page.0 / WORD_PAGES) as usize)) else { return false };
+        let (word, urgent) = (&self.words[index], &self.urgent[index]);
         let bit = 1 << (page.0 % WORD_PAGES);
         // Relaxed ordering is enough: the bits guard no other data, and the paused guest's memory does not change.
         word.fetch_and(!bit, Ordering::Relaxed);
@@ -63,13 +62,14 @@ impl Unsent {
             let taken: Vec<u64> =
                 self.words[words.clone()].iter().map(|word| word.swap(0, Ordering::Relaxed)).collect();
             if taken.iter().any(|word| *word != 0) {
-                into.merge(words.start, &taken);
+                let first = self.indexes[words.start];
+                into.merge(first, &taken);
                 // Advance the background sender's position, unless a page fault has moved it in the meantime.
                 let from = start * PIECE_WORDS;
                 let _ = self.next.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |next| {
                     (next / PIECE_WORDS * PIECE_WORDS == from).then_some(words.end)
                 });
-                return Some(words);
+                return Some(first..first + taken.len());
             }
         }
         None
@@ -108,6 +108,20 @@ mod tests {
         assert!((0..5000).map(PageIndex).all(|page| background.contains(page) || urgent.contains(page)));
         assert!(!unsent.take(PageIndex(7)), "once is enough");
         assert!(unsent.take(PageIndex(3)) && !unsent.take(PageIndex(1 << 40)));
+    }
+
+    #[test]
+    fn scattered_pages_of_a_large_guest_keep_their_positions() {
+        let (mut missing, mut taken) = (PageBitmap::new(1 << 28), PageBitmap::new(1 << 28));
+        let pages = [5, 70_000, 1 << 27].map(PageIndex);
+        pages.iter().for_each(|page| missing.insert(*page));
+        let unsent = Unsent::new(&missing);
+        assert_eq!(unsent.words.len(), 3 * CHUNK_WORDS);
+        assert!(unsent.take(pages[1]) && !unsent.take(PageIndex(1 << 20)));
+        let starts: Vec<_> =
+            std::iter::from_fn(|| unsent.take_piece(&mut taken)).map(|words| words.start).collect();
+        assert_eq!(starts, [1 << 21, 0]);
+        assert_eq!(pages.map(|page| taken.contains(page)), [true, false, true]);
     }
 
     #[test]

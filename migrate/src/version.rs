@@ -23,7 +23,7 @@ pub enum WireVersion {
     V5,
     /// Pages may be compressed with zstd, and a hypervisor's own stream may replace them.
     V6,
-    /// The source may hand the guest over before the commit.
+    /// The source may hand the guest over before the commit, and spread a hypervisor's stream over several connections.
     V7,
 }
 

@@ -205,6 +205,8 @@ pub struct Convergence {
     best_dirty: u64,
     pages_per_s: f64,
     dirty_pages_per_s: f64,
+    /// Shortest time in which the dirty log was fetched.
+    fetch_time: Option<Duration>,
     model: GuestModel,
     last: Option<RoundMeasurements>,
 }
@@ -272,6 +274,7 @@ impl Convergence {
             best_dirty: u64::MAX,
             pages_per_s: 0.0,
             dirty_pages_per_s: 0.0,
+            fetch_time: None,
             model: GuestModel::default(),
             last: None,
         }
@@ -295,6 +298,11 @@ impl Convergence {
         (self.dirty_pages_per_s * PAGE_BYTES as f64) as u64
     }
 
+    /// Records how long fetching the dirty log took. That grows with the guest's memory, and is repeated in the pause.
+    pub fn after_fetch(&mut self, took: Duration) {
+        self.fetch_time = Some(self.fetch_time.map_or(took, |known| known.min(took)));
+    }
+
     /// Records the measurements of a finished pre-copy round, and decides how the migration continues.
     pub fn after_round(&mut self, now: Moment, facts: RoundMeasurements) -> Decision {
         self.learn(facts);
@@ -316,7 +324,7 @@ impl Convergence {
         }
         self.best_dirty = self.best_dirty.min(facts.dirty_pages);
         if self.policy == Policy::PostCopy && (self.rounds >= POST_COPY_ROUNDS || self.is_hopeless()) {
-            return Decision::PostCopy { downtime_expected: FIXED_COST };
+            return Decision::PostCopy { downtime_expected: self.fixed_cost(0) };
         }
         if !self.escalate(now, predicted, fixed) {
             return Decision::GiveUp { predicted, limit: self.limit };
@@ -369,7 +377,9 @@ impl Convergence {
     /// hashing `proof_pages` pages for memory verification.
     fn fixed_cost(&self, proof_pages: u64) -> Duration {
         let bytes = proof_pages as usize * PAGE_BYTES;
-        FIXED_COST + Duration::from_secs_f64(bytes as f64 / self.hash_bytes_per_s as f64)
+        FIXED_COST
+            + self.fetch_time.unwrap_or_default()
+            + Duration::from_secs_f64(bytes as f64 / self.hash_bytes_per_s as f64)
     }
 
     /// Returns how much of the downtime limit is left for sending the final dirty pages, after the `fixed` costs of the

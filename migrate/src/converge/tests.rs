@@ -254,3 +254,15 @@ fn a_short_round_more_makes_the_blackout_of_a_steady_guest_shorter() {
     let Decision::Stop { .. } = run.end else { panic!("{:?}", run.end) };
     assert!(run.forecasts.len() <= 2, "{} rounds for nothing", run.forecasts.len());
 }
+
+#[test]
+fn the_expected_downtime_includes_the_fastest_fetch_of_the_dirty_log() {
+    let mut controller = Convergence::new(Policy::Default, Duration::ZERO, 1 << 30, Moment::default());
+    for ms in [90, 40, 70] {
+        controller.after_fetch(Duration::from_millis(ms));
+    }
+    let took = Duration::from_secs(1);
+    let round = RoundMeasurements { data_pages: 1 << 18, took, dirty_pages: 0, proof_pages: 0 };
+    let downtime_expected = FIXED_COST + Duration::from_millis(40);
+    assert_eq!(controller.after_round(Moment(took), round), Decision::Stop { downtime_expected });
+}

@@ -75,11 +75,12 @@ pub(super) fn size_send_window(connection: &Connection) {
 }
 
 /// Shrinks the receive window likewise. A hypervisor counts buffered bytes as delivered, so they add to the downtime.
-pub(super) fn size_receive_window(connection: &Connection) {
-    connection.set_receive_window(VarInt::from_u64(window_bytes(connection)).unwrap_or(VarInt::MAX));
+pub(super) fn size_receive_window(connection: &Connection, connections: u8) {
+    let share = window_bytes(connection) / u64::from(connections);
+    connection.set_receive_window(VarInt::from_u64(share).unwrap_or(VarInt::MAX));
 }
 
-fn window_bytes(connection: &Connection) -> u64 {
+pub(super) fn window_bytes(connection: &Connection) -> u64 {
     let in_flight = (connection.min_rtt().as_secs_f64() * SEND_WINDOW_BYTES_PER_S) as u64;
     in_flight.clamp(SEND_WINDOW_BYTES_MIN, WINDOW_BYTES.into())
 }

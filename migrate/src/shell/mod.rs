@@ -22,8 +22,10 @@ pub(crate) mod source;
 pub(crate) mod source_handle;
 mod source_link;
 mod source_pages;
+mod source_relay;
 mod source_stream;
 mod source_worker;
+mod stripes;
 pub(crate) mod target;
 mod target_link;
 mod target_pages;
@@ -128,4 +130,25 @@ where
     };
     std::thread::Builder::new().name(name.to_owned()).spawn(body).map_err(SpawnError::Thread)?;
     Ok(())
+}
+
+/// Runs the relay of a hypervisor's stream. With several connections it gets its own thread, so that the first of them
+/// is not slower than the others. Dropping the returned future ends the relay.
+async fn run_relay<T: Send + 'static>(
+    connections: u8,
+    meter: &Arc<CpuMeter>,
+    relay: impl Future<Output = T> + Send + 'static,
+) -> io::Result<T> {
+    if connections == 1 {
+        return Ok(relay.await);
+    }
+    let (mut done, result) = tokio::sync::oneshot::channel();
+    let run = move || async move {
+        tokio::select! {
+            result = relay => drop(done.send(result)),
+            () = done.closed() => {}
+        }
+    };
+    spawn_driver("migrate-relay", meter, run).map_err(io::Error::other)?;
+    result.await.map_err(io::Error::other)
 }

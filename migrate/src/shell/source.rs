@@ -54,7 +54,7 @@ impl SourceTask {
         Self::start(identity, config, memory, |config, context| PageSender::spawn(vm, config, context))
     }
 
-    /// Like [`Self::spawn`], for a hypervisor that writes its own stream. It uses one connection and no memory
+    /// Like [`Self::spawn`], for a hypervisor that writes its own stream. It uses no memory
     /// verification, whatever `config` says. The caller must refuse post-copy.
     ///
     /// # Errors
@@ -64,7 +64,7 @@ impl SourceTask {
         config: SourceConfig,
         vm: Arc<V>,
     ) -> Result<SourceHandle, SpawnError> {
-        let config = SourceConfig { proof: Proof::Skip, streams: 1, connections: 1, ..config };
+        let config = SourceConfig { proof: Proof::Skip, streams: config.connections, ..config };
         let memory = (Transfer::Stream, vm.page_count(), vm.memory_pages());
         Self::start(identity, config, memory, |config, context| {
             StreamSender::spawn(vm, config.bandwidth_bytes_per_s, context)

@@ -102,17 +102,17 @@ pub(super) async fn dial(dial: Dial, events: LinkEvents<SourceEvent>) -> Result<
 pub(super) async fn open_bulk(
     first: Connection,
     dials: Vec<Dial>,
-    streams: u8,
+    (kind, streams): (StreamKind, u8),
     (more, meter): (&ExtraConnections, &Arc<CpuMeter>),
     events: &LinkEvents<SourceEvent>,
 ) -> Result<Vec<mpsc::Sender<Bytes>>, DialError> {
     let connections = dials.len() + 1;
     let of_connection = |index: usize| (0..streams).skip(index).step_by(connections).collect::<Vec<_>>();
-    let mut opened = open_streams(&first, of_connection(0)).await?;
+    let mut opened = open_streams(&first, kind, of_connection(0)).await?;
     for (index, dial) in (1..).zip(dials) {
         let (ready, is_ready) = oneshot::channel();
         let (indexes, events) = (of_connection(index), events.clone());
-        super::spawn_driver("migrate-bulk", meter, move || drive_bulk(dial, indexes, ready, events))?;
+        super::spawn_driver("migrate-bulk", meter, move || drive_bulk(dial, kind, indexes, ready, events))?;
         let ended = || DialError::Ended;
         let (connection, queues) = is_ready.await.map_err(|_| ended())??;
         more.lock().unwrap_or_else(PoisonError::into_inner).push(connection);
@@ -127,13 +127,14 @@ type Opened = Vec<(u8, mpsc::Sender<Bytes>)>;
 /// Drives one additional bulk connection on the current thread until it is closed.
 async fn drive_bulk(
     dial: Dial,
+    kind: StreamKind,
     indexes: Vec<u8>,
     ready: oneshot::Sender<Result<(Connection, Opened), DialError>>,
     events: LinkEvents<SourceEvent>,
 ) {
     let open = async {
         let (endpoint, connection) = connect(&dial).await?;
-        let opened = open_streams(&connection, indexes).await?;
+        let opened = open_streams(&connection, kind, indexes).await?;
         Ok((endpoint, connection, opened))
     };
     match open.await {
@@ -151,11 +152,15 @@ async fn drive_bulk(
     }
 }
 
-async fn open_streams(connection: &Connection, indexes: Vec<u8>) -> Result<Opened, DialError> {
+async fn open_streams(
+    connection: &Connection,
+    kind: StreamKind,
+    indexes: Vec<u8>,
+) -> Result<Opened, DialError> {
     let mut opened = Vec::new();
     for index in indexes {
         let mut stream = connection.open_uni().await?;
-        stream.write_all(&[StreamKind::Bulk.to_byte(), index]).await?;
+        stream.write_all(&[kind.to_byte(), index]).await?;
         let (queue, batches) = mpsc::channel(QUEUE_BATCHES);
         tokio::spawn(write_batches(stream, batches));
         opened.push((index, queue));

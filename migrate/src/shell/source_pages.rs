@@ -15,7 +15,7 @@ use crate::{
     proof::{SourceMemory, hash_memory},
     source::{Proof, SourceCommand, SourceEvent},
     unsent::Unsent,
-    wire::{Kept, batch::Round},
+    wire::{Kept, StreamKind, batch::Round},
 };
 use quinn::Connection;
 use std::sync::{Arc, atomic::Ordering, mpsc as std_mpsc};
@@ -51,7 +51,14 @@ impl<V: SourceVm> SourceCopier for PageSender<V> {
                     // outlives this driver.
                     let _ = jobs.send(Job::UseRetainedImage(Box::new(index)));
                 }
-                source_link::open_bulk(connection, dials, streams, (&more, &meter), &events).await
+                source_link::open_bulk(
+                    connection,
+                    dials,
+                    (StreamKind::Bulk, streams),
+                    (&more, &meter),
+                    &events,
+                )
+                .await
             };
             let event = match opened.await {
                 Ok(queues) => {

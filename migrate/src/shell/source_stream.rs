@@ -1,51 +1,37 @@
 //! Sends a hypervisor's stream: a thread controls the hypervisor, and a task relays the bytes.
 
 use super::{
-    LinkEvents, RELAY_BYTES,
+    LinkEvents,
     copier::{JobResult, SourceContext, SourceCopier},
-    source_link::{Dial, Link, write_head},
+    cpu::CpuMeter,
+    endpoint, run_relay,
+    source_link::{self, Dial, Link},
+    source_relay::{Relay, RelayPhase},
+    stripes::StripeWriter,
 };
 use crate::{
     encode::RoundTotals,
     machine::VmError,
-    moment::Moment,
-    rate::TokenBucket,
     source::{SourceCommand, SourceEvent, StreamRound},
     stats::PageCounts,
-    stream::{StreamProgress, StreamSource, into_async},
+    stream::{StreamProgress, StreamSource},
     wire::{Kept, StreamKind},
 };
-use bytes::BytesMut;
 use quinn::Connection;
 use std::{
     io,
     num::NonZeroU64,
     os::unix::net::UnixStream,
     sync::{Arc, atomic::Ordering, mpsc},
-    time::{Duration, Instant},
+    time::Duration,
 };
-use tokio::{
-    io::AsyncReadExt as _,
-    sync::{oneshot, watch},
-};
+use tokio::sync::{oneshot, watch};
 
 /// Interval between progress queries, and thus the longest delay of a command during pre-copy.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Bytes that bypass the bandwidth limit after the pause. They cover the socket's buffer and the device state, which the
-/// hypervisor leaves out of its downtime estimate.
-const UNLIMITED_BYTES: u64 = 2 << 20;
-
 /// Upper bound on one round's share of an untrusted counter, so that sums over rounds don't overflow.
 const ROUND_COUNT_MAX: u64 = 1 << 44;
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum RelayPhase {
-    PreCopy,
-    Paused,
-    /// The source has announced the pause, so the target may see the end of the stream and confirm it.
-    Announced,
-}
 
 pub(super) struct StreamSender<V> {
     vm: Arc<V>,
@@ -53,6 +39,7 @@ pub(super) struct StreamSender<V> {
     commands: mpsc::Sender<SourceCommand>,
     phase: watch::Sender<RelayPhase>,
     relay: Option<Relay>,
+    meter: Arc<CpuMeter>,
 }
 
 impl<V: StreamSource> StreamSender<V> {
@@ -67,6 +54,7 @@ impl<V: StreamSource> StreamSender<V> {
         let (started, socket) = oneshot::channel();
         let phase = watch::Sender::new(RelayPhase::PreCopy);
         let relay = Some(Relay { layout, socket, phase: phase.subscribe(), bytes_per_s });
+        let meter = context.meter.clone();
         let controller = Controller {
             vm: vm.clone(),
             context,
@@ -78,18 +66,40 @@ impl<V: StreamSource> StreamSender<V> {
         std::thread::Builder::new()
             .name("migrate-stream".to_owned())
             .spawn(move || controller.run(&queued))?;
-        Ok(Self { vm, commands, phase, relay })
+        Ok(Self { vm, commands, phase, relay, meter })
     }
 }
 
 impl<V: StreamSource> SourceCopier for StreamSender<V> {
-    fn open_bulk(&mut self, link: &Link, _: Vec<Dial>, _: Kept, events: LinkEvents<SourceEvent>) {
+    fn open_bulk(&mut self, link: &Link, dials: Vec<Dial>, _: Kept, events: LinkEvents<SourceEvent>) {
         let Some(relay) = self.relay.take() else { return };
-        let connection = link.connection.clone();
+        let (connection, more, meter) =
+            (link.connection.clone(), link.extra_connections.clone(), self.meter.clone());
         tokio::spawn(async move {
+            let (mut stripes, connections) = (None, dials.len() as u8 + 1);
+            if connections > 1 {
+                let streams = (StreamKind::Stripe, connections);
+                match source_link::open_bulk(connection.clone(), dials, streams, (&more, &meter), &events)
+                    .await
+                {
+                    Ok(queues) => {
+                        stripes = Some(StripeWriter::new(queues, endpoint::window_bytes(&connection)))
+                    }
+                    Err(error) => {
+                        return drop(events.send(SourceEvent::LinkLost { error: error.to_string() }).await);
+                    }
+                }
+            }
             let _ = events.send(SourceEvent::BulkOpened).await;
+            let first = connection.clone();
+            let relaying = async move {
+                tokio::select! {
+                    result = relay.run(&first, stripes) => result,
+                    _ = first.closed() => Ok(()),
+                }
+            };
             // The reader of the control stream reports a closed connection, after the target's last message.
-            if let Err(error) = relay.run(&connection).await
+            if let Err(error) = run_relay(connections, &meter, relaying).await.flatten()
                 && connection.close_reason().is_none()
             {
                 let error = VmError::new("send its migration stream", error).to_string();
@@ -108,46 +118,6 @@ impl<V: StreamSource> SourceCopier for StreamSender<V> {
         if self.commands.send(command).is_err() {
             tracing::error!("the migration's stream controller thread has exited");
         }
-    }
-}
-
-struct Relay {
-    layout: oneshot::Receiver<Vec<u8>>,
-    socket: oneshot::Receiver<UnixStream>,
-    phase: watch::Receiver<RelayPhase>,
-    bytes_per_s: Option<NonZeroU64>,
-}
-
-impl Relay {
-    async fn run(mut self, connection: &Connection) -> io::Result<()> {
-        // The controller reports why it has no layout or no socket.
-        let Ok(layout) = self.layout.await else { return Ok(()) };
-        let mut stream = connection.open_uni().await?;
-        write_head(&mut stream, StreamKind::Hypervisor, layout).await?;
-        let Ok(socket) = self.socket.await else { return Ok(stream.reset(0_u8.into())?) };
-        let mut socket = into_async(socket)?;
-        let mut bucket = self.bytes_per_s.map(|limit| TokenBucket::new(limit, Moment::default()));
-        let (origin, mut unlimited, mut buffer) = (Instant::now(), UNLIMITED_BYTES, BytesMut::new());
-        loop {
-            if buffer.capacity() == 0 {
-                buffer.reserve(RELAY_BYTES);
-            }
-            let bytes = socket.read_buf(&mut buffer).await? as u64;
-            if bytes == 0 {
-                break;
-            }
-            stream.write_chunk(buffer.split().freeze()).await?;
-            if *self.phase.borrow_and_update() != RelayPhase::PreCopy && unlimited > 0 {
-                unlimited = unlimited.saturating_sub(bytes);
-            } else if let Some(bucket) = &mut bucket {
-                let wait = bucket.take(Moment(origin.elapsed()), bytes);
-                if !wait.is_zero() {
-                    let _ = tokio::time::timeout(wait, self.phase.changed()).await;
-                }
-            }
-        }
-        let _ = self.phase.wait_for(|phase| *phase == RelayPhase::Announced).await;
-        Ok(stream.finish()?)
     }
 }
 

@@ -278,8 +278,7 @@ fn random_key() -> FingerprintKey {
 /// Builds a batch with a single page of the paused VM, in response to a post-copy fault.
 pub(super) fn urgent_batch<V: SourceVm>(vm: &V, round: Round, page: PageIndex) -> Result<Bytes, VmError> {
     let (mut content, next) = ([0; PAGE_BYTES], PageIndex(page.0 + 1));
-    let is_resident = !vm.resident(page..next)?.is_empty();
-    if is_resident {
+    if vm.first_resident(page..next)?.is_some() {
         vm.read_pages(page, &mut content)?;
     }
     let mut writer = BatchWriter::default();

@@ -124,8 +124,16 @@ impl Link {
 #[derive(Clone)]
 pub(super) enum Inlet {
     Pages(Batches),
-    /// Takes the layout and the one stream of a hypervisor.
-    Stream(mpsc::Sender<(Vec<u8>, RecvStream)>),
+    Stream(StreamInlet),
+}
+
+/// Queues that carry a hypervisor's stream to its relay.
+#[derive(Clone)]
+pub(super) struct StreamInlet {
+    /// Takes the layout, and the QUIC stream that began with it.
+    pub(super) head: mpsc::Sender<(Vec<u8>, RecvStream)>,
+    /// One queue for each stripe. The source's greeting determines their number.
+    pub(super) stripes: Arc<std::sync::OnceLock<Vec<mpsc::Sender<Pieces>>>>,
 }
 
 /// Queues that carry received batches to the apply thread.
@@ -184,6 +192,11 @@ pub(super) fn listen_bulk(
         };
         accepting.abort();
         if let Some(connection) = connection {
+            if let Inlet::Stream(inlet) = &bulk.inlet
+                && let Some(queues) = inlet.stripes.get()
+            {
+                endpoint::size_receive_window(&connection, queues.len() as u8);
+            }
             let events = bulk.events.clone();
             tokio::spawn(serve_streams(connection.clone(), bulk));
             tokio::select! {
@@ -277,19 +290,20 @@ async fn serve_stream(
     match (StreamKind::from_byte(kind[0])?, inlet) {
         (StreamKind::Hypervisor, Inlet::Stream(inlet)) => {
             let layout = read_head(&mut stream, "machine layout").await?;
-            inlet.try_send((layout, stream)).map_err(|_| WireError::StreamIndex { index: 0 }.into())
+            inlet.head.try_send((layout, stream)).map_err(|_| WireError::StreamIndex { index: 0 }.into())
         }
-        (StreamKind::Hypervisor, Inlet::Pages(_))
+        (StreamKind::Hypervisor | StreamKind::Stripe, Inlet::Pages(_))
         | (StreamKind::Bulk | StreamKind::Urgent, Inlet::Stream(_)) => Err(WireError::OtherEngine.into()),
+        (StreamKind::Stripe, Inlet::Stream(inlet)) => {
+            let index = read_index(&mut stream, taken).await?;
+            let queue = inlet.stripes.get().and_then(|queues| queues.get(usize::from(index)));
+            let queue = queue.ok_or(WireError::StreamIndex { index })?;
+            let mut reader = StreamReader::new(stream);
+            while queue.send(read_batch(&mut reader).await?).await.is_ok() {}
+            Ok(())
+        }
         (StreamKind::Bulk, Inlet::Pages(mut batches)) => {
-            let mut index = [0];
-            stream.read_exact(&mut index).await?;
-            let index = index[0];
-            let bit = 1_u32.checked_shl(u32::from(index)).unwrap_or(0);
-            let before = taken.fetch_or(bit, Ordering::Relaxed);
-            if index >= BULK_STREAMS_MAX || before & bit != 0 {
-                return Err(WireError::StreamIndex { index }.into());
-            }
+            let index = read_index(&mut stream, taken).await?;
             let mut reader = StreamReader::new(stream);
             loop {
                 let batch = read_batch(&mut reader).await?;
@@ -316,6 +330,19 @@ async fn serve_stream(
             Ok(())
         }
     }
+}
+
+/// Reads the index of a bulk stream, which no other stream may have.
+async fn read_index(stream: &mut RecvStream, taken: &AtomicU32) -> Result<u8, StreamError> {
+    let mut index = [0];
+    stream.read_exact(&mut index).await?;
+    let index = index[0];
+    let bit = 1_u32.checked_shl(u32::from(index)).unwrap_or(0);
+    let before = taken.fetch_or(bit, Ordering::Relaxed);
+    if index >= BULK_STREAMS_MAX || before & bit != 0 {
+        return Err(WireError::StreamIndex { index }.into());
+    }
+    Ok(index)
 }
 
 /// Reads the length-prefixed content at the start of a stream.

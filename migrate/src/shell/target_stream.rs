@@ -1,50 +1,97 @@
 //! Receives a hypervisor's stream and relays it to the target's hypervisor.
 
 use super::{
-    LinkEvents, RELAY_BYTES,
+    LinkEvents,
     copier::{TargetContext, TargetCopier},
-    endpoint,
-    target_link::Inlet,
+    endpoint, run_relay,
+    stripes::StripeReader,
+    target_link::{Inlet, StreamInlet},
 };
 use crate::{
     machine::VmError,
     stream::{StreamTarget, into_async},
     target::{TargetCommand, TargetEvent, TargetFailure},
-    wire::STREAM_ROUND,
+    wire::{Pieces, STREAM_ROUND},
 };
 use quinn::{Connection, RecvStream};
-use std::sync::Arc;
-use tokio::{io::AsyncWriteExt as _, sync::mpsc, task::spawn_blocking};
+use sockets::StreamReader;
+use std::{
+    io::{self, IoSlice},
+    sync::Arc,
+};
+use tokio::{io::AsyncWriteExt as _, net::UnixStream, sync::mpsc, task::spawn_blocking};
 
 pub(super) struct StreamReceiver<V> {
     vm: Arc<V>,
     context: TargetContext,
-    inlet: mpsc::Sender<(Vec<u8>, RecvStream)>,
+    inlet: StreamInlet,
     streams: Option<mpsc::Receiver<(Vec<u8>, RecvStream)>>,
 }
 
 impl<V: StreamTarget> StreamReceiver<V> {
     pub(super) fn new(vm: Arc<V>, context: TargetContext) -> Self {
-        let (inlet, streams) = mpsc::channel(1);
+        let (head, streams) = mpsc::channel(1);
+        let inlet = StreamInlet { head, stripes: Arc::default() };
         Self { vm, context, inlet, streams: Some(streams) }
     }
 
-    fn receive(&mut self) {
+    fn receive(&mut self, connections: u8) {
         let Some(mut streams) = self.streams.take() else { return };
-        let (vm, events) = (self.vm.clone(), self.context.events.clone());
+        let (vm, TargetContext { events, meter, .. }) = (self.vm.clone(), self.context.clone());
+        let stripes = (connections > 1).then(|| {
+            let (senders, queues) = (0..connections).map(|_| mpsc::channel(1)).unzip();
+            self.inlet.stripes.get_or_init(|| senders);
+            StripeReader(queues)
+        });
         tokio::spawn(async move {
-            let Some((layout, mut stream)) = streams.recv().await else { return };
-            drop(streams);
-            let event = match relay(vm, layout, &mut stream, &events).await {
-                Ok(Some(event)) => event,
-                Ok(None) => return,
-                Err(error) => TargetEvent::Failed(TargetFailure::State { error: error.to_string() }),
+            let report = events.clone();
+            let failure = |error: String| TargetEvent::Failed(TargetFailure::State { error });
+            let relaying = async move {
+                let Some((layout, stream)) = streams.recv().await else { return };
+                drop(streams);
+                let mut input = Input { first: StreamReader::new(stream), stripes };
+                let event = match relay(vm, layout, &mut input, &events).await {
+                    Ok(Some(event)) => event,
+                    Ok(None) => return,
+                    Err(error) => failure(error.to_string()),
+                };
+                let _ = events.send(event).await;
+                // Dropping the streams now could fail the source's write before it learns the reason.
+                events.closed().await;
             };
-            let _ = events.send(event).await;
-            // Dropping the stream now could fail the source's write before it learns the reason.
-            events.closed().await;
+            if let Err(error) = run_relay(connections, &meter, relaying).await {
+                let _ = report.send(failure(error.to_string())).await;
+            }
         });
     }
+}
+
+/// The QUIC streams on which a hypervisor's stream arrives.
+struct Input {
+    first: StreamReader,
+    stripes: Option<StripeReader>,
+}
+
+impl Input {
+    /// Returns the next bytes, which are empty at the end, or `None` if the link has failed.
+    async fn read(&mut self) -> Option<Pieces> {
+        if let Some(stripes) = &mut self.stripes {
+            return stripes.read().await;
+        }
+        match self.first.fill_to(1).await {
+            Err(error) if error.kind() != io::ErrorKind::UnexpectedEof => None,
+            _ => Some(std::mem::take(&mut self.first.received)),
+        }
+    }
+}
+
+async fn write_all(socket: &mut UnixStream, mut pieces: Pieces) -> io::Result<()> {
+    while !pieces.is_empty() {
+        let slices: Vec<_> = pieces.buffers().map(|piece| IoSlice::new(piece)).collect();
+        let written = socket.write_vectored(&slices).await?;
+        pieces.consume(written, drop);
+    }
+    Ok(())
 }
 
 impl<V: StreamTarget> TargetCopier for StreamReceiver<V> {
@@ -54,9 +101,11 @@ impl<V: StreamTarget> TargetCopier for StreamReceiver<V> {
 
     fn execute(&mut self, command: TargetCommand, connection: Option<&Connection>) {
         match command {
-            TargetCommand::Receive { .. } => {
-                connection.into_iter().for_each(endpoint::size_receive_window);
-                self.receive();
+            TargetCommand::Receive { connections, .. } => {
+                if let Some(connection) = connection {
+                    endpoint::size_receive_window(connection, connections);
+                }
+                self.receive(connections);
             }
             TargetCommand::LoadState(bytes) => {
                 let vm = self.vm.clone();
@@ -68,24 +117,25 @@ impl<V: StreamTarget> TargetCopier for StreamReceiver<V> {
     }
 }
 
-/// Feeds `stream` to the hypervisor. Returns `None` if the link fails, which the reader of the control stream reports.
+/// Feeds `input` to the hypervisor. Returns `None` if the link fails, which the reader of the control stream reports.
 async fn relay<V: StreamTarget>(
     vm: Arc<V>,
     layout: Vec<u8>,
-    stream: &mut RecvStream,
+    input: &mut Input,
     events: &LinkEvents<TargetEvent>,
 ) -> Result<Option<TargetEvent>, VmError> {
-    let failed = |error: std::io::Error| VmError::new("receive its migration stream", error);
+    let failed = |error: io::Error| VmError::new("receive its migration stream", error);
     let starting = vm.clone();
     let socket =
         spawn_blocking(move || starting.launch(&layout)).await.map_err(|error| failed(error.into()))??;
     let mut socket = into_async(socket).map_err(failed)?;
     let _ = events.send(TargetEvent::Launched).await;
-    let mut buffer = vec![0; RELAY_BYTES];
     let written = loop {
-        let Ok(read) = stream.read(&mut buffer).await else { return Ok(None) };
-        let Some(bytes) = read else { break socket.shutdown().await };
-        if let Err(error) = socket.write_all(&buffer[..bytes]).await {
+        let Some(pieces) = input.read().await else { return Ok(None) };
+        if pieces.is_empty() {
+            break socket.shutdown().await;
+        }
+        if let Err(error) = write_all(&mut socket, pieces).await {
             break Err(error);
         }
     };

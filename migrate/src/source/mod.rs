@@ -374,6 +374,9 @@ impl Source {
             let reason = Refusal::Version { version: version.number() }.to_string();
             return self.abort(AbortCause::Target { reason });
         }
+        if self.settings.transfer == Transfer::Stream && version < WireVersion::V7 {
+            (self.settings.streams, self.settings.connections, self.stats.connections) = (1, 1, 1);
+        }
         self.version = version;
         self.enter(State::Greeting { deadline, is_welcome: false });
         let settings = &self.settings;
@@ -444,6 +447,7 @@ impl Source {
             return Vec::new();
         };
         let took = end.since(since);
+        self.convergence.after_fetch(now.since(end));
         self.dirtiers.learn(pages, vcpus);
         self.record_round(round, totals, took, pages);
         match self.decide(now, totals, took, pages) {

@@ -38,6 +38,20 @@ fn totals(raw: u64) -> RoundTotals {
     RoundTotals { pages: PageCounts { raw, ..PageCounts::default() }, bytes: raw * 4096 }
 }
 
+#[test]
+fn a_stream_uses_one_connection_to_a_target_of_release_0_3() {
+    for (version, expected) in [(WireVersion::V6, 1), (WireVersion::V7, 4)] {
+        let settings =
+            SourceSettings { streams: 4, connections: 4, transfer: Transfer::Stream, ..new().settings };
+        let (mut source, _) = Source::start(settings, at(0));
+        let commands = source.handle(at(1), SourceEvent::Connected(version));
+        let [SourceCommand::Send(ToTarget::Hello { streams, connections, .. })] = commands[..] else {
+            panic!("{commands:?}")
+        };
+        assert_eq!([streams, connections, source.progress().stats.connections], [expected; 3]);
+    }
+}
+
 /// Returns a migration source whose final round starts at 30 ms. It requested the VM's pause at 15 ms; the VM began
 /// stopping at 16 ms, was paused at 21 ms, and had its state saved at 30 ms.
 fn finishing() -> Source {

@@ -46,10 +46,17 @@ impl PageWords {
     /// Splits a page bitmap into parts that each fit one message; there is always at least one part.
     #[must_use]
     pub fn of(pages: &PageBitmap) -> Vec<Self> {
-        let parts = (0..).step_by(PAGE_WORDS_MAX).zip(pages.words().chunks(PAGE_WORDS_MAX));
-        let full = parts.filter(|(_, words)| words.iter().any(|word| *word != 0));
-        let mut messages: Vec<_> = full
-            .map(|(first_word, words)| Self { first_word, words: words.to_vec(), is_last: false })
+        let mut messages: Vec<_> = (0..pages.words().len())
+            .step_by(PAGE_WORDS_MAX)
+            .filter_map(|start| {
+                let mut words = pages
+                    .used_chunks(start..start + PAGE_WORDS_MAX)
+                    .flatten()
+                    .filter(|at| pages.words()[*at] != 0);
+                let first = words.next()?;
+                let words = pages.words()[first..=words.last().unwrap_or(first)].to_vec();
+                Some(Self { first_word: first as u64, words, is_last: false })
+            })
             .collect();
         match messages.last_mut() {
             Some(last) => last.is_last = true,

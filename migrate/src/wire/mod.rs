@@ -1,12 +1,13 @@
 //! The wire format between source and target.
 //!
-//! The first QUIC connection carries everything, further ones only bulk streams:
+//! The first QUIC connection carries everything, further ones only bulk streams or stripes:
 //! ```text
 //! control  (bidi, opened by the source)  u32 length │ postcard of ToTarget / ToSource
 //! bulk × n (uni)                         u8 1 │ u8 stream │ batch … batch        batch = u32 length │ frame … frame
 //! state    (uni)                         u8 2 │ u64 length │ bytes
 //! urgent   (uni)                         u8 3 │ batch … batch        faulted post-copy pages
 //! opaque   (uni)                         u8 4 │ u64 length │ layout │ a hypervisor's stream        replaces bulk
+//! stripe × n (uni)                       u8 5 │ u8 stream │ (u32 length │ bytes) …    the same stream, on n > 1 connections
 //! index    (uni, opened by the target)   u64 length │ index of the retained image, if the welcome announces one
 //! ```
 //! All numbers are little-endian. Every length is checked against its limit before memory is allocated for it.
@@ -47,7 +48,7 @@ pub const VOLUMES_MAX: usize = 64;
 /// Maximum number of bulk streams per migration. On one connection, more streams add frames in flight but no speed.
 pub const BULK_STREAMS_MAX: u8 = 16;
 
-/// Maximum number of connections per migration. Each keeps a thread busy on both sides, and four carry 10 GiB/s.
+/// Maximum number of connections per migration. Each keeps a thread busy on both sides.
 pub const CONNECTIONS_MAX: u8 = 4;
 
 /// A hypervisor's stream counts as a single round, which the target confirms once it has loaded all of it.
@@ -64,6 +65,8 @@ pub enum StreamKind {
     Urgent,
     /// Carries a hypervisor's own migration stream. Since version 6.
     Hypervisor,
+    /// Carries every nth piece of a hypervisor's stream. Since version 7.
+    Stripe,
 }
 
 impl StreamKind {
@@ -75,6 +78,7 @@ impl StreamKind {
             Self::State => 2,
             Self::Urgent => 3,
             Self::Hypervisor => 4,
+            Self::Stripe => 5,
         }
     }
 
@@ -88,6 +92,7 @@ impl StreamKind {
             2 => Ok(Self::State),
             3 => Ok(Self::Urgent),
             4 => Ok(Self::Hypervisor),
+            5 => Ok(Self::Stripe),
             _ => Err(WireError::StreamKind { byte }),
         }
     }

@@ -22,7 +22,14 @@ use types::{MemoryPages, MigrationId, VmId};
 const PAGES: u64 = 512;
 const ROUND_BYTES: usize = 2 << 20;
 
-/// Writes two pre-copy rounds and a final one, each filled with its number, or loads them.
+/// Returns the bytes of a round, in which any change of order shows.
+fn content(round: u64) -> Vec<u8> {
+    let mut bytes = vec![0; ROUND_BYTES];
+    blake3::Hasher::new().update(&round.to_le_bytes()).finalize_xof().fill(&mut bytes);
+    bytes
+}
+
+/// Writes two pre-copy rounds and a final one, or loads them.
 #[derive(Default)]
 struct Hypervisor {
     /// Name of the step that goes wrong.
@@ -41,8 +48,8 @@ impl Hypervisor {
 
     fn write_round(&self) -> Result<StreamProgress, VmError> {
         let rounds = self.rounds.fetch_add(1, SeqCst) + 1;
-        let bytes = vec![rounds as u8; ROUND_BYTES - usize::from(self.fault == "truncate")];
-        let written = self.socket.lock().unwrap().as_mut().unwrap().write_all(&bytes);
+        let bytes = &content(rounds)[usize::from(self.fault == "truncate")..];
+        let written = self.socket.lock().unwrap().as_mut().unwrap().write_all(bytes);
         written.map_err(|error| VmError::new("write", error))?;
         let has_converged = rounds >= 2;
         self.is_paused.store(has_converged, SeqCst);
@@ -122,7 +129,7 @@ impl StreamTarget for Hypervisor {
 
     fn wait_loaded(&self) -> Result<(), VmError> {
         let bytes = self.reader.lock().unwrap().take().unwrap().join().unwrap();
-        if bytes != [1, 2, 3].map(|round| vec![round; ROUND_BYTES]).concat() {
+        if bytes != [1, 2, 3].map(content).concat() {
             return Err(VmError::new(self.fault, "the stream is incomplete"));
         }
         self.step("load")
@@ -134,7 +141,11 @@ impl StreamTarget for Hypervisor {
     }
 }
 
-fn migrate(fault: &'static str, bytes_per_s: u64) -> (Arc<Hypervisor>, SourceHandle, TargetHandle) {
+fn migrate(
+    fault: &'static str,
+    bytes_per_s: u64,
+    connections: u8,
+) -> (Arc<Hypervisor>, SourceHandle, TargetHandle) {
     let [source, target] = [(); 2].map(|()| Arc::new(Hypervisor { fault, ..Hypervisor::default() }));
     let [ours, theirs] = [(); 2].map(|()| Identity::generate().unwrap());
     let incoming = TargetTask::listen_stream(theirs, target_config(&ours), target).unwrap();
@@ -142,7 +153,11 @@ fn migrate(fault: &'static str, bytes_per_s: u64) -> (Arc<Hypervisor>, SourceHan
     config.bandwidth_bytes_per_s = NonZeroU64::new(bytes_per_s);
     // No round meets this limit, so the hypervisor decides when to pause.
     config.downtime_limit = Duration::from_nanos(1);
-    (source.clone(), SourceTask::spawn_stream(ours, config, source).unwrap(), incoming)
+    (
+        source.clone(),
+        SourceTask::spawn_stream(ours, config.with_connections(connections), source).unwrap(),
+        incoming,
+    )
 }
 
 async fn propose(outgoing: &SourceHandle) {
@@ -159,21 +174,24 @@ async fn abort_cause(outgoing: &SourceHandle) -> AbortCause {
 
 #[tokio::test]
 async fn a_stream_arrives_complete_counted_and_within_its_bandwidth() {
-    let (source, outgoing, incoming) = migrate("", 16 << 20);
-    propose(&outgoing).await;
-    outgoing.outcome(Outcome::Committed).await.unwrap();
-    incoming.send_resumed(ResumedParts::default()).await;
-    let done = source_phase(&outgoing, SourcePhase::is_final).await;
-    assert_eq!(done.phase, SourcePhase::Done { resumed: true });
-    assert!(source.is_paused.load(SeqCst));
-    let stats = done.stats;
-    assert_eq!((stats.rounds, stats.pages.raw, stats.memory_hash), (3, 3 * PAGES, None));
-    assert!(
-        stats.bytes_sent > 3 * ROUND_BYTES as u64 && stats.total > Duration::from_millis(200),
-        "{stats:?}"
-    );
-    assert!(stats.downtime.last_pages >= Duration::from_millis(70), "{stats:?}");
-    assert_eq!(outgoing.take_index().await, None);
+    for connections in 1..=4 {
+        let (source, outgoing, incoming) = migrate("", 16 << 20, connections);
+        propose(&outgoing).await;
+        outgoing.outcome(Outcome::Committed).await.unwrap();
+        incoming.send_resumed(ResumedParts::default()).await;
+        let done = source_phase(&outgoing, SourcePhase::is_final).await;
+        assert_eq!(done.phase, SourcePhase::Done { resumed: true });
+        assert!(source.is_paused.load(SeqCst));
+        let stats = done.stats;
+        assert_eq!((stats.rounds, stats.pages.raw, stats.memory_hash), (3, 3 * PAGES, None));
+        assert!(
+            stats.bytes_sent > 3 * ROUND_BYTES as u64 && stats.total > Duration::from_millis(200),
+            "{stats:?}"
+        );
+        assert!(stats.downtime.last_pages >= Duration::from_millis(70), "{stats:?}");
+        assert_eq!(outgoing.take_index().await, None);
+        assert_eq!(stats.connections, connections);
+    }
 }
 
 #[tokio::test]
@@ -182,18 +200,20 @@ async fn a_fault_at_any_step_of_a_stream_is_named_and_resumes_the_source() {
         "describe", "start", "copy", "limit", "finish", "drain", "truncate", "launch", "read", "load",
         "restore",
     ] {
-        let (source, outgoing, incoming) = migrate(fault, 0);
-        let cause = abort_cause(&outgoing).await.to_string();
-        assert!(cause.contains(&format!("failed to {fault}")), "{fault}: {cause}");
-        assert!(!source.is_paused.load(SeqCst), "{fault}");
-        let end = target_phase(&incoming, |phase| matches!(phase, TargetPhase::Ready { .. })).await;
-        assert!(matches!(end, TargetPhase::Failed { .. }), "{fault}: {end:?}");
+        for connections in [1, 4] {
+            let (source, outgoing, incoming) = migrate(fault, 0, connections);
+            let cause = abort_cause(&outgoing).await.to_string();
+            assert!(cause.contains(&format!("failed to {fault}")), "{fault}: {cause}");
+            assert!(!source.is_paused.load(SeqCst), "{fault}");
+            let end = target_phase(&incoming, |phase| matches!(phase, TargetPhase::Ready { .. })).await;
+            assert!(matches!(end, TargetPhase::Failed { .. }), "{fault}: {end:?}");
+        }
     }
 }
 
 #[tokio::test]
 async fn a_stream_that_hangs_in_the_pause_ends_at_the_downtime_deadline() {
-    let (source, outgoing, _incoming) = migrate("hang", 0);
+    let (source, outgoing, _incoming) = migrate("hang", 0, 4);
     assert!(matches!(abort_cause(&outgoing).await, AbortCause::DowntimeDeadline { .. }));
     assert!(!source.is_paused.load(SeqCst));
 }
@@ -201,7 +221,7 @@ async fn a_stream_that_hangs_in_the_pause_ends_at_the_downtime_deadline() {
 #[tokio::test]
 async fn only_the_pool_resumes_a_streamed_vm_after_the_proposal() {
     for fault in ["", "resume"] {
-        let (source, outgoing, incoming) = migrate(fault, 0);
+        let (source, outgoing, incoming) = migrate(fault, 0, 2);
         propose(&outgoing).await;
         incoming.discard().await;
         outgoing.cancel().await.unwrap_err();

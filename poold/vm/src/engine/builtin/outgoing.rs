@@ -123,6 +123,10 @@ impl SourceVm for OutgoingVm {
         self.machine.memory().resident(range).map_err(|error| VmError::new("examine its memory", error))
     }
 
+    fn first_resident(&self, range: Range<PageIndex>) -> Result<Option<PageIndex>, VmError> {
+        self.machine.memory().first_resident(range).map_err(|error| VmError::new("examine its memory", error))
+    }
+
     fn read_pages(&self, first: PageIndex, out: &mut [u8]) -> Result<(), VmError> {
         self.machine.memory().read_pages(first, out).map_err(|error| VmError::new("read its memory", error))
     }
