@@ -30,7 +30,36 @@ pub struct ProcessId {
     pub start_ticks: u64,
 }
 
+/// A thread and the CPU time that it has used.
+#[derive(Debug, Clone)]
+pub struct ThreadTime {
+    pub id: i32,
+    pub name: String,
+    pub cpu: Duration,
+}
+
 impl ProcessId {
+    /// Returns the threads of the process; none if it has ended.
+    #[must_use]
+    pub fn threads(self) -> Vec<ThreadTime> {
+        let read = |task: fs::DirEntry| {
+            let [name, times] =
+                ["comm", "schedstat"].map(|file| fs::read_to_string(task.path().join(file)).ok());
+            let nanoseconds = times.and_then(|times| times.split(' ').next()?.parse().ok());
+            Some(ThreadTime {
+                id: task.file_name().to_str()?.parse().ok()?,
+                name: name?.trim_end().to_owned(),
+                cpu: Duration::from_nanos(nanoseconds.unwrap_or(0)),
+            })
+        };
+        fs::read_dir(format!("/proc/{}/task", self.pid))
+            .into_iter()
+            .flatten()
+            .flatten()
+            .filter_map(read)
+            .collect()
+    }
+
     /// Returns the process that currently has this pid, or `None` if there is none or it is a zombie.
     #[must_use]
     pub fn of(pid: i32) -> Option<Self> {
@@ -157,24 +186,14 @@ impl VmProcess {
     /// # Errors
     /// Fails if the process has exited or has no vCPU thread yet.
     pub fn vcpu_time(&self) -> Result<Duration> {
-        let mut nanoseconds = None;
-        let tasks = |process: ProcessId| fs::read_dir(format!("/proc/{}/task", process.pid));
-        for task in self.process.family().into_iter().flat_map(tasks).flatten() {
-            let task = task?.path();
-            let Ok(name) = fs::read_to_string(task.join("comm")) else { continue };
-            if name.starts_with("vcpu") || name.starts_with("CPU ") {
-                let stat = fs::read_to_string(task.join("schedstat")).unwrap_or_default();
-                // The last thread of a killed process frees its memory, which takes CPU time but runs no guest code.
-                let flags = task.file_name().and_then(|id| kernel_flags(id.to_str()?.parse().ok()?));
-                if flags.is_none_or(|flags| flags & PF_EXITING != 0) {
-                    continue;
-                }
-                let used: u64 =
-                    stat.split_ascii_whitespace().next().and_then(|n| n.parse().ok()).unwrap_or(0);
-                *nanoseconds.get_or_insert(0) += used;
-            }
-        }
-        nanoseconds.map(Duration::from_nanos).context("no thread of the process is named vcpu…")
+        let threads = self.process.family().into_iter().flat_map(ProcessId::threads);
+        threads
+            .filter(|thread| thread.name.starts_with("vcpu") || thread.name.starts_with("CPU "))
+            // The last thread of a killed process frees its memory, which takes CPU time but runs no guest code.
+            .filter(|thread| kernel_flags(thread.id).is_some_and(|flags| flags & PF_EXITING == 0))
+            .map(|thread| thread.cpu)
+            .reduce(|sum, cpu| sum + cpu)
+            .context("no thread of the process is named vcpu…")
     }
 
     /// Returns the amount of resident guest memory in bytes.

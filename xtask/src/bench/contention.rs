@@ -5,12 +5,11 @@
 //! and both together.
 
 use super::Environment;
-use super::guest::TARGET_MEMORY_BYTES;
+use super::guest::{GuestSpec, Machine, TARGET_MEMORY_BYTES};
 use super::migrate::GuestFiles;
 use super::migrate::testbed::{Testbed, number};
 use super::report::{Report, quantile};
 use super::storage::fio::{self, Pattern, Target};
-use crate::machine;
 use ::tests::Pool;
 use anyhow::{Context as _, Result};
 use clap::{Args, ValueEnum};
@@ -42,6 +41,9 @@ pub struct Options {
     /// Runs only this transfer
     #[arg(long, value_enum)]
     only: Option<Transfer>,
+    /// Uses the q35 machine with an emulated CPU, which needs no KVM
+    #[arg(long)]
+    tcg: bool,
     /// Fails if a goal is missed
     #[arg(long)]
     check: bool,
@@ -69,11 +71,11 @@ struct Sample {
 
 /// Runs the contention benchmark and prints its results.
 pub fn run(options: &Options, environment: &Environment) -> Result<()> {
-    machine::prepare_bench()?;
+    let machine = Machine::prepare(options.tcg)?;
     let mut environment = *environment;
     let mbit_per_s = *environment.mbit.get_or_insert(MBIT_PER_S);
     let files = GuestFiles::random()?;
-    let guest = files.small_guest();
+    let guest = GuestSpec { machine, ..files.small_guest() };
     let mut testbed = Testbed::prepare(&environment, &guest, 3)?;
     let written = export(&testbed.pool, "written", WRITTEN_BYTES, 3)?;
     let mut report = Report::default();

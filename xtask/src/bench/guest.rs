@@ -22,6 +22,15 @@ pub enum Machine {
 }
 
 impl Machine {
+    /// Installs what the built-in machine needs, or with `tcg` the emulated q35 machine, and returns that machine.
+    pub fn prepare(tcg: bool) -> Result<Self> {
+        if tcg {
+            crate::machine::prepare_emulation().map(|()| Self::Q35(Accelerator::Tcg))
+        } else {
+            crate::machine::prepare_bench().map(|()| Self::Builtin)
+        }
+    }
+
     /// Returns the options of `poolctl vm create` that select this machine.
     pub fn create_options(self) -> &'static [&'static str] {
         match self {

@@ -16,6 +16,7 @@ mod q35;
 mod qemu;
 mod report;
 mod storage;
+mod threads;
 mod vmm;
 
 use crate::guard::Guard;

@@ -2,11 +2,13 @@
 
 use super::references::References;
 use super::{Options, medians, seconds};
+use crate::bench::threads::ThreadTimes;
 use crate::containers::testbed::{PATIENCE, Testbed};
 use anyhow::{Context as _, Result};
 use serde::{Deserialize, Serialize};
 use std::fs::{self, File};
 use std::io::{self, Read as _};
+use std::net::Ipv4Addr;
 use std::time::{Duration, Instant};
 use tests::containers::{INSTALLED, Image};
 use tests::debian::systems;
@@ -48,9 +50,7 @@ pub fn measure(testbed: &Testbed, options: &Options) -> Result<Figures> {
     let [start_seconds, microvm_seconds] = medians(|| {
         testbed.poolctl("vm stop web")?;
         let theirs = references.microvm()?;
-        let start = seconds(|| testbed.poolctl("vm start web"))?;
-        testbed.say(&format!("the pool has started the VM after {start:.2} s"));
-        Ok([start + seconds(|| testbed.page(address))?, theirs])
+        Ok([start(testbed, address)?, theirs])
     })?;
     let [copy_seconds, write_seconds] = copy(testbed)?;
     testbed.poolctl("vm stop web")?;
@@ -71,6 +71,20 @@ pub fn measure(testbed: &Testbed, options: &Options) -> Result<Figures> {
         copy_seconds,
         write_seconds,
     })
+}
+
+/// Returns the seconds from `vm start` to the first HTTP answer, and prints the busiest threads.
+fn start(testbed: &Testbed, address: Ipv4Addr) -> Result<f64> {
+    let host = testbed.pool.host(0);
+    let times = || ThreadTimes::of(host.vm_processes().into_iter().map(|it| it.process).chain(host.daemon()));
+    let before = times();
+    let started = seconds(|| testbed.poolctl("vm start web"))?;
+    let total = started + seconds(|| testbed.page(address))?;
+    let mut threads = times().since(&before, &[""]);
+    threads.truncate(10);
+    testbed
+        .say(&format!("started after {started:.2} s, answered after {total:.2} s; CPU in ms: {threads:.0?}"));
+    Ok(total)
 }
 
 /// Returns all memory that a VM's process holds, [`IDLE`] after nginx has answered.

@@ -3,10 +3,10 @@
 use super::testbed::{Testbed, number};
 use crate::bench::{
     Environment,
-    guest::{GuestSpec, Machine},
+    guest::GuestSpec,
     report::{Report, quantile},
 };
-use ::tests::{Accelerator, GuestMemory, Injection, Pool, binaries::Binaries};
+use ::tests::{GuestMemory, Injection, Pool, binaries::Binaries};
 use anyhow::{Result, anyhow};
 use clap::Args;
 use std::{
@@ -33,9 +33,6 @@ pub(super) struct DowntimeOptions {
     /// Gives the guest this much memory, and no content besides its working set
     #[arg(long, requires = "downtimes", value_parser = clap::value_parser!(u64).range(64..))]
     guest_mib: Option<u64>,
-    /// Uses the q35 machine with an emulated CPU, which needs no KVM
-    #[arg(long, requires = "downtimes")]
-    pub(super) tcg: bool,
 }
 
 /// The migrations of one set of programs on one kind of disk.
@@ -54,9 +51,6 @@ pub(super) fn run(
     options: &DowntimeOptions,
     report: &mut Report,
 ) -> Result<()> {
-    if options.tcg {
-        guest.machine = Machine::Q35(Accelerator::Tcg);
-    }
     if let Some(mib) = options.guest_mib {
         (guest.memory_mib, guest.initrd) = (mib, guest.kernel);
     }

@@ -14,12 +14,12 @@ pub mod content;
 mod downtimes;
 mod paired_runs;
 pub(super) mod testbed;
+mod threads;
 
 use super::Environment;
-use super::guest::{GuestSpec, MigrationMetrics, TARGET_MEMORY_BYTES, WalkProgress};
+use super::guest::{GuestSpec, Machine, MigrationMetrics, TARGET_MEMORY_BYTES, WalkProgress};
 use super::qemu::{self, Mode};
 use super::report::{Report, quantile};
-use crate::machine;
 use ::tests::build_probe;
 use ::tests::leftovers::{Run, remove_run, runs_dir};
 use anyhow::{Result, ensure};
@@ -124,8 +124,14 @@ pub struct Options {
     #[arg(long, value_enum, default_value_t = Content::Random)]
     content: Content,
     /// Measures only the downtime of this many migrations; every second one returns to the previous host
-    #[arg(long, conflicts_with_all = ["only", "rest"], value_parser = clap::value_parser!(u32).range(2..=10_000))]
+    #[arg(long, group = "alone", conflicts_with_all = ["only", "rest"], value_parser = clap::value_parser!(u32).range(2..=10_000))]
     downtimes: Option<u32>,
+    /// Measures only the CPU time of each thread, with one, two and four connections
+    #[arg(long, group = "alone", conflicts_with_all = ["only", "rest"])]
+    threads: bool,
+    /// Uses the q35 machine with an emulated CPU, which needs no KVM
+    #[arg(long, requires = "alone")]
+    tcg: bool,
     #[command(flatten)]
     series: downtimes::DowntimeOptions,
     /// Also measures a plain encrypted copy of the guest's memory over TCP
@@ -170,7 +176,7 @@ impl GuestFiles {
 
     fn guest(&self, cmdline: &'static str, working_set: u64) -> GuestSpec<'_> {
         GuestSpec {
-            machine: super::guest::Machine::Builtin,
+            machine: Machine::Builtin,
             kernel: &self.kernel,
             initrd: &self.initrd,
             cmdline,
@@ -195,16 +201,27 @@ struct Bench<'a> {
 
 /// Runs the migration benchmark and prints a table for each workload and a summary of the goals.
 pub fn run(options: &Options, environment: &Environment) -> Result<()> {
-    if options.series.tcg {
-        machine::prepare_emulation()?;
-    } else {
-        machine::prepare_bench()?;
-    }
+    let machine = Machine::prepare(options.tcg)?;
     let files = GuestFiles::new(options.content)?;
     let mut bench = Bench { environment, files: &files, report: Report::default() };
+    if options.threads {
+        threads::run(
+            environment,
+            &GuestSpec { machine, ..files.small_guest() },
+            options.pairs,
+            &mut bench.report,
+        )?;
+        return bench.report.end(options.check);
+    }
     if let Some(count) = options.downtimes {
         let guest = files.guest("wss=16M light=1 disk=1", Workload::Small.working_set());
-        downtimes::run(environment, guest, count, &options.series, &mut bench.report)?;
+        downtimes::run(
+            environment,
+            GuestSpec { machine, ..guest },
+            count,
+            &options.series,
+            &mut bench.report,
+        )?;
         return bench.report.end(options.check);
     }
     let guests: &[Workload] = match options.only.as_slice() {

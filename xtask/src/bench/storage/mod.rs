@@ -121,6 +121,8 @@ enum Job {
     Stalls,
     /// The busiest of four threads that receive the writes of 16 volumes
     Threads,
+    /// Latency of a light writer beside a sequential one
+    Fairness,
     /// The upgrade of a disk that overwrites have filled under --released; runs only if named
     Wedged,
     RandomWrite,

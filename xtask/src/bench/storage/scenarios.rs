@@ -18,7 +18,8 @@ type Start<'a> = &'a dyn Fn(usize) -> Result<Pool>;
 type Scenario = fn(Start<'_>, &Options) -> Result<f64>;
 
 /// Each scenario with its name, unit and upper limit.
-const SCENARIOS: [(Job, Scenario, &str, &str, f64); 5] = [
+const SCENARIOS: [(Job, Scenario, &str, &str, f64); 6] = [
+    (Job::Fairness, threads::light_writer, "99th percentile beside a sequential writer", "×", 2.0),
     (Job::Threads, threads::busiest_share, "busiest of four receiving threads", "%", 35.0),
     (Job::Cold, cold::cost, "CPU for a write beside 6.7 TB", "×", 1.2),
     (Job::Interrupted, interrupted_rebuild, "data written by an interrupted rebuild", "×", 1.2),
