@@ -45,8 +45,8 @@ pub struct NodeContext {
     pub migration_address: Option<IpAddr>,
     /// UDP ports for incoming migrations; `None` allows any port.
     pub migration_ports: Option<PortRange>,
-    /// Threads for the replica connections of each disk; `None` follows the number of CPUs.
-    pub replica_threads: Option<NonZero<u8>>,
+    /// Threads for the replica connections of each disk.
+    pub replica_threads: NonZero<u8>,
     /// Memory that VMs may use at this host.
     pub vm_memory_bytes: u64,
     /// The highest feature level that this host supports.

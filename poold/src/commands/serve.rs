@@ -101,7 +101,7 @@ pub async fn run(
         storage_address: config.storage(),
         migration_address: config.migration_address,
         migration_ports: config.migration_ports,
-        replica_threads: config.replica_threads,
+        replica_threads: config.replica_threads.unwrap_or_else(poold_host::replica::default_server_threads),
         vm_memory_bytes: config.vm_memory_bytes,
         feature_level: config.feature_level(),
         proxy: config.proxy_settings(),

@@ -54,7 +54,7 @@ fn service(pool: &TestPool) -> SessionApi {
         storage_address: None,
         migration_address: None,
         migration_ports: None,
-        replica_threads: None,
+        replica_threads: std::num::NonZero::<u8>::MIN,
         vm_memory_bytes: 1 << 30,
         feature_level: features::NEWEST,
         memory_proof: MemoryProof::default(),

@@ -204,7 +204,7 @@ impl DiskTask {
             store: self.id,
             boot_id: boot_id.clone(),
             capacity: None,
-            threads: context.replica_threads.unwrap_or_else(storage::default_server_threads),
+            threads: context.replica_threads,
             faults: faults.clone(),
         };
         let (folder, id, state) = (self.folder.clone(), self.id, context.consensus.local());

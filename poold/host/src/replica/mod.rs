@@ -39,7 +39,7 @@ mod unclaimed;
 pub use super::medium::memory_behind;
 pub use inventory::inventories;
 pub use labels::{Label, Labels};
-pub use storage::heap;
+pub use storage::{default_server_threads, heap};
 pub use stores::{StoreFacts, Stores};
 pub use unclaimed::note_recovery;
 
@@ -207,7 +207,7 @@ async fn open(context: NodeContext, boot_id: String, stores: Stores, handovers: 
         store: id,
         boot_id,
         capacity: None,
-        threads: context.replica_threads.unwrap_or_else(storage::default_server_threads),
+        threads: context.replica_threads,
         faults: poold_core::faults::present().map(|faults| faults.disk.clone()),
     };
     let authority = Arc::new(PoolAuthority::new(context.clone(), id, handovers));

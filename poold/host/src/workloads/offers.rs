@@ -5,7 +5,11 @@
 
 use super::{attach::attachments, execute::Executor};
 use futures::future::join_all;
-use pool_state::{PoolState, state::Migration, workload::DesiredRunState};
+use pool_state::{
+    PoolState,
+    state::{Handover, Migration},
+    workload::DesiredRunState,
+};
 use proto::{Subject, v1::OfferHandoverRequest};
 use std::{sync::Arc, time::Duration};
 
@@ -20,7 +24,7 @@ impl Executor {
     pub(super) async fn offer_handovers(self: Arc<Self>) {
         let mut states = self.context.consensus.watch();
         let is_incoming =
-            |it: &&Migration| it.target == self.context.host && it.is_under_way() && !it.is_committed();
+            |it: &&Migration| it.target == self.context.host && it.handover == Some(Handover::Armed);
         let repeat = async {
             while states.wait_for(|state| state.running_migrations().any(|it| is_incoming(&it))).await.is_ok()
             {
