@@ -14,6 +14,7 @@ use serde_json::Value;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 use tests::guest::probe::Summary;
+use tests::pool::MemoryVerification;
 use tests::vms::PROBE_IMAGE;
 use tests::{Binaries, Host, Pool, build_probe, wait_until};
 
@@ -47,7 +48,15 @@ pub fn run() -> Result<()> {
     let folder = programs()?;
     let start = Instant::now();
     let _guard = Guard::start()?;
-    let mut pool = Pool::builder().name("demo").hosts(0).binaries(Binaries::in_dir(&folder)?).start()?;
+    // The lab's emulated CPU would hash all memory for most of a minute.
+    let verification =
+        if build::is_prebuilt() { MemoryVerification::Default } else { MemoryVerification::Full };
+    let mut pool = Pool::builder()
+        .name("demo")
+        .hosts(0)
+        .memory_verification(verification)
+        .binaries(Binaries::in_dir(&folder)?)
+        .start()?;
     let dir = pool.dir().to_owned();
     make_pool(&mut pool)?;
     start_vm(&pool)?;
@@ -221,7 +230,7 @@ fn print_table(migration: &Migration, recovery: &Recovery) -> Result<()> {
     table.add_row([
         "downtime".to_owned(),
         format!("{:.1} ms", number("blackout_ms")?),
-        "hash of all guest memory equal on both sides".to_owned(),
+        "hashes of guest memory equal on both sides".to_owned(),
     ]);
     table.add_row([
         "sent".to_owned(),
