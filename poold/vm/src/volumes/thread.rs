@@ -23,16 +23,16 @@ use std::thread::{Builder, available_parallelism};
 use tokio::runtime::{Handle, Runtime};
 use tokio::sync::oneshot;
 
-/// Minimum number of CPUs at which a process's volumes share a thread pool, instead of each having its own thread.
+/// Minimum number of CPUs or vCPUs at which a process's volumes share a thread pool, instead of each having its own thread.
 const SHARED_FROM: usize = 4;
 
 /// Limits for the number of threads that a process's volumes share.
 const SHARED_THREADS_MIN: usize = 2;
 const SHARED_THREADS_MAX: usize = 8;
 
-/// Returns the number of shared threads: one for every two vCPUs, as far as the host has the CPUs.
-fn shared_threads(cpus: usize, vcpus: usize) -> usize {
-    (vcpus.min(cpus) / 2).clamp(SHARED_THREADS_MIN, SHARED_THREADS_MAX)
+/// Returns the number of shared threads: one for every two vCPUs.
+fn shared_threads(vcpus: usize) -> usize {
+    (vcpus / 2).clamp(SHARED_THREADS_MIN, SHARED_THREADS_MAX)
 }
 
 /// Runtime on which a volume's tasks run. If the volume has its own thread, dropping the last clone of this value also
@@ -55,8 +55,8 @@ impl Deref for VolumeRuntime {
 /// Returns the runtime for a volume's tasks. Must be called inside a tokio runtime.
 pub fn of(volume: VolumeId, vcpus: u32) -> VolumeRuntime {
     let cpus = available_parallelism().map_or(1, NonZero::get);
-    if cpus >= SHARED_FROM {
-        return shared(shared_threads(cpus, vcpus as usize));
+    if cpus.max(vcpus as usize) >= SHARED_FROM {
+        return shared(shared_threads(vcpus as usize));
     }
     start(volume).unwrap_or_else(|error| {
         tracing::warn!(%volume, %error, "can't start a dedicated thread for the volume; requests may be delayed");
@@ -112,10 +112,8 @@ mod tests {
     const LONG: Duration = Duration::from_secs(30);
 
     #[test]
-    fn shared_threads_follow_the_vcpus_and_the_host() {
-        let counts =
-            [(64, 0), (64, 4), (64, 8), (64, 64), (6, 64)].map(|(cpus, vcpus)| shared_threads(cpus, vcpus));
-        assert_eq!(counts, [2, 2, 4, 8, 3]);
+    fn shared_threads_follow_the_vcpus() {
+        assert_eq!([0, 4, 8, 64].map(shared_threads), [2, 2, 4, 8]);
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
