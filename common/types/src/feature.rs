@@ -146,6 +146,8 @@ pub enum Feature {
     CompleteRestores,
     /// A migration hands its guest over in memory, and commits afterwards.
     Handover,
+    /// The disks of a q35 VM can have the modern profile.
+    DiskProfiles,
     /// The time limit for copying a VM's memory grows with its size.
     ScaledCopyTimeout,
     /// Pruned volumes go to a trash, and named sets of files own their objects.
@@ -232,6 +234,7 @@ impl Feature {
             | Self::ReplicaMoves
             | Self::CompleteRestores
             | Self::Handover
+            | Self::DiskProfiles
             | Self::ScaledCopyTimeout
             | Self::SafePruning
             | Self::BoundRequests

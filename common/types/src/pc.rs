@@ -90,6 +90,12 @@ choice! {
 }
 
 choice! {
+    /// The tuning of a VM's disks. `modern` announces 4 KiB physical blocks, and gives virtio disks several queues and an
+    /// I/O thread.
+    DiskProfile, "a disk profile" { Legacy = "legacy", Modern = "modern" }
+}
+
+choice! {
     /// The model of a NIC.
     NicModel, "a NIC model" { Virtio = "virtio", E1000e = "e1000e", E1000 = "e1000", Vmxnet3 = "vmxnet3" }
 }

@@ -15,8 +15,8 @@
 use crate::{
     GovernRejection, PoolState, Rejection,
     command::{
-        AlertCommand, ClusterCommand, Command, Govern, GroupCommand, HostCommand, MigrationCommand,
-        NetworkCommand, TemplateCommand, UserCommand, VmCommand,
+        AlertCommand, BackupCommand, ClusterCommand, Command, Govern, GroupCommand, HostCommand,
+        MigrationCommand, NetworkCommand, TemplateCommand, UserCommand, VmCommand,
     },
     spec::{PciBus, VmSpec, vm::level_of},
     state::{GroupRule, MigrationCause},
@@ -89,13 +89,16 @@ impl PoolState {
         self.check_feature(command.feature())?;
         let settings = match command {
             Command::Vm(VmCommand::CreateVm(create)) => create.spec.level(),
-            Command::Vm(VmCommand::ImportVm { vm, .. }) => vm.spec.pc.as_ref().map(|_| Feature::Q35.level()),
+            Command::Vm(VmCommand::ImportVm { vm, .. }) => vm.spec.pc.as_ref().map(|pc| pc.level()),
             Command::Template(
                 TemplateCommand::ImportTemplate { template, .. }
                 | TemplateCommand::TemplateFromVm { template, .. },
             ) => {
                 let of_container = template.spec.container.as_ref().map(|_| Feature::Containers.level());
-                template.spec.pc.as_ref().map(|_| Feature::Q35.level()).max(of_container)
+                template.spec.pc.as_ref().map(|pc| pc.level()).max(of_container)
+            }
+            Command::Backup(BackupCommand::Restored { vm: Some(vm), .. }) => {
+                vm.spec.pc.as_ref().map(|pc| pc.level())
             }
             Command::Vm(VmCommand::SetVm(set)) => {
                 set.to.level().max(set.seed.as_ref().map(|_| Feature::GuestSettings.level()))

@@ -12,11 +12,17 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::num::NonZeroU16;
 use types::MacAddress;
-use types::pc::{DiskModel, NicModel};
+use types::pc::{DiskModel, DiskProfile, NicModel};
 
 const FIRST_DISK_SLOT: u8 = 0x01;
 const FIRST_NIC_SLOT: u8 = 0x11;
 const AHCI_PORTS: u8 = 6;
+
+/// ID of the thread that serves all virtio disks of the modern profile.
+pub(super) const IO_THREAD_ID: &str = "disks";
+
+/// Maximum number of queues of a virtio disk. A migration stops and starts each of them in its pause.
+const QUEUES_MAX: u32 = 8;
 
 /// A locally assigned (NAA 3) name with QEMU's prefix. Linux ignores a SAS disk that has no address.
 const FIRST_SAS_ADDRESS: u64 = 0x3525_4001_0000_0000;
@@ -111,7 +117,7 @@ impl Disk {
     /// Returns whether QEMU migrates the disk's interrupted requests.
     #[must_use]
     pub fn repeats_requests(&self) -> bool {
-        self.model == DiskModel::Virtio
+        matches!(self.model, DiskModel::Virtio | DiskModel::Sata)
     }
 
     /// Returns the controller that the disk needs, which several disks may share.
@@ -127,12 +133,15 @@ impl Disk {
 
     /// Returns the device's options.
     #[must_use]
-    pub fn device(&self) -> Value {
+    pub fn device(&self, profile: DiskProfile, vcpus: u32) -> Value {
+        let is_modern = profile == DiskProfile::Modern;
         let at = self.position;
         // A rotation rate of 1 marks an SSD, which guests trim and don't defragment.
         let device = match self.model {
             DiskModel::Virtio => {
-                with(on_bridge("virtio-blk-pci", FIRST_DISK_SLOT + at), json!({ "num-queues": 1 }))
+                let queues = if is_modern { vcpus.min(QUEUES_MAX) } else { 1 };
+                let tuning = json!({ "num-queues": queues, "iothread": is_modern.then_some(IO_THREAD_ID) });
+                with(on_bridge("virtio-blk-pci", FIRST_DISK_SLOT + at), tuning)
             }
             DiskModel::Sata => {
                 let bus = format!("ahci{}.{}", at / AHCI_PORTS, at % AHCI_PORTS);
@@ -156,7 +165,9 @@ impl Disk {
             "id": self.id(), "drive": self.node_name(), "serial": self.serial, "bootindex": self.boot_index,
             "cyls": cylinders, "heads": 16, "secs": 63, "werror": on_error, "rerror": on_error,
         });
-        with(device, common)
+        // Sectors keep 512 bytes, which partition tables and BIOS boot depend on.
+        let block = is_modern.then_some(types::limits::BLOCK_BYTES);
+        with(with(device, common), json!({ "physical_block_size": block, "min_io_size": block }))
     }
 }
 

@@ -12,7 +12,7 @@ use devices::{Access, Disk, Nic, cdrom_id, cdrom_node, nbd_node, with};
 use serde_json::json;
 use std::collections::BTreeSet;
 use std::os::fd::RawFd;
-use types::pc::{Accelerator, BootDevice, DiskModel, DisplayProtocol, GuestOs};
+use types::pc::{Accelerator, BootDevice, DiskModel, DiskProfile, DisplayProtocol, GuestOs};
 use types::{ByteCount, CpuFeatures, MemoryPages};
 use uuid::Uuid;
 
@@ -42,6 +42,7 @@ pub struct Machine {
     pub generation: [u8; 16],
     /// Time zone of the hardware clock, which QEMU takes from `TZ`; `None` for UTC.
     pub timezone: Option<String>,
+    pub disk_profile: DiskProfile,
 }
 
 impl Machine {
@@ -274,6 +275,9 @@ impl Line {
     }
 
     fn storage(&mut self, machine: &Machine, backends: &Backends) {
+        if machine.disk_profile == DiskProfile::Modern {
+            self.add("-object", format!("iothread,id={}", devices::IO_THREAD_ID));
+        }
         let controllers: BTreeSet<_> =
             backends.disks.iter().filter_map(|(disk, _)| disk.controller()).collect();
         for controller in controllers {
@@ -282,7 +286,7 @@ impl Line {
         for (disk, fd) in &backends.disks {
             self.nbd(&disk.nbd_node_name(), *fd, Access::ReadWrite);
             self.add("-blockdev", disk.node());
-            self.add("-device", disk.device());
+            self.add("-device", disk.device(machine.disk_profile, machine.vcpus));
         }
         for (drive, medium) in backends.cdroms.iter().enumerate() {
             if let Some(fd) = medium {

@@ -34,6 +34,7 @@ fn windows() -> (Machine, Backends) {
         uuid: [1; 16],
         generation: [2; 16],
         timezone: Some("Europe/Berlin".to_owned()),
+        disk_profile: DiskProfile::Legacy,
     };
     let backends = Backends {
         qmp: 3,
@@ -85,6 +86,18 @@ fn a_guest_with_every_other_device_gets_the_recorded_machine() {
         ..backends
     };
     assert_recorded("linux", &arguments(&machine, &backends, Accelerator::Kvm, Start::Incoming));
+}
+
+#[test]
+fn modern_disks_get_the_recorded_options() {
+    let (machine, backends) = windows();
+    let machine = Machine { vcpus: 16, ..machine };
+    let backends = Backends { disks: vec![disk(0, DiskModel::Virtio), disk(1, DiskModel::Sata)], ..backends };
+    let [legacy, mut modern] = [DiskProfile::Legacy, DiskProfile::Modern].map(|disk_profile| {
+        arguments(&Machine { disk_profile, ..machine.clone() }, &backends, Accelerator::Kvm, Start::Boot)
+    });
+    modern.retain(|argument| !legacy.contains(argument));
+    assert_recorded("modern-disks", &[modern.join("\n")]);
 }
 
 /// Returns the CPUID words that QEMU derives from our flags for `mask`, including those that it can't emulate.

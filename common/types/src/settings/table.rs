@@ -92,6 +92,7 @@ settings! {
         NicModels = "pc.nic_models", Q35, NextBoot;
         Timezone = "pc.timezone", Q35, NextBoot;
         EfiLoader = "pc.efi_loader", Q35, NextBoot;
+        DiskProfile = "pc.disk_profile", DiskProfiles, NextBoot;
         Container = "container", Containers, NextBoot;
         GuestKernel = "guest_kernel", Containers, NextBoot;
     }

@@ -3,7 +3,7 @@
 //! A key is the path of a field in the printed object, without `spec`.
 
 use clap::ValueEnum;
-use proto::pc::{BootDevice, DiskModel, DisplayProtocol, Firmware, GuestOs, NicModel};
+use proto::pc::{BootDevice, DiskModel, DiskProfile, DisplayProtocol, Firmware, GuestOs, NicModel};
 use proto::settings::{GroupSetting, NetworkSetting, Range, Rule, VmSetting, VolumeSetting};
 use serde::Serialize;
 
@@ -133,6 +133,7 @@ const VM: Table = &[
     ("pc.firmware_image", Type::Text),
     ("pc.uuid", Type::Uuid),
     ("pc.efi_loader", Type::Text),
+    ("pc.disk_profile", Type::Choice(DiskProfile::NAMES)),
     ("pc.firmware_volume", Type::Text),
     ("seed.user", Type::User),
     ("seed.ssh_keys", Type::SshKeys),

@@ -7,8 +7,8 @@ use clap::{
 };
 use proto::{
     pc::{
-        BootDevice, DiskModel, DisplayProtocol, Firmware, GuestOs, MACHINE_TYPE_DEFAULT, NicModel,
-        UnknownChoice, is_machine_type,
+        BootDevice, DiskModel, DiskProfile, DisplayProtocol, Firmware, GuestOs, MACHINE_TYPE_DEFAULT,
+        NicModel, UnknownChoice, is_machine_type,
     },
     v1,
 };
@@ -57,6 +57,9 @@ pub struct PcSettings {
     /// linux, otherwise sata]
     #[arg(long, value_name = "[VOLUME=]MODEL", value_parser = model::<DiskModel>, help_heading = HEADING)]
     disk_model: Vec<ModelChoice>,
+    /// With `modern`, disks announce 4 KiB blocks, and virtio disks have several queues and an I/O thread [default for a new VM: modern]
+    #[arg(long, value_name = "PROFILE", value_parser = PossibleValuesParser::new(DiskProfile::NAMES), help_heading = HEADING)]
+    disk_profile: Option<String>,
     /// Model of all NICs or of one: virtio, e1000e, e1000 or vmxnet3; may be repeated [default for a new VM: virtio for
     /// linux, e1000e for windows, otherwise e1000]
     #[arg(long, value_name = "[MAC=]MODEL", value_parser = model::<NicModel>, help_heading = HEADING)]
@@ -119,6 +122,7 @@ impl PcSettings {
             machine_type: self.machine_type,
             firmware_image: self.firmware_image,
             efi_loader: self.efi_loader,
+            disk_profile: self.disk_profile,
             ..v1::PcSpec::default()
         };
         let pc = (pc != v1::PcSpec::default()).then_some(pc);
@@ -155,6 +159,7 @@ pub fn describe(vm: &v1::Vm) -> String {
         pc.secure_boot().then(|| "Secure Boot".to_owned()),
         pc.tpm().then(|| "TPM".to_owned()),
         Some(models("disks", pc.disk_model(), &pc.disk_models)),
+        pc.disk_profile.as_ref().map(|profile| format!("disk profile {profile}")),
         Some(models("NICs", pc.nic_model(), &pc.nic_models)),
         Some(format!("{}, boot {}", pc.display(), words(&pc.boot))),
         (!pc.timezone().is_empty()).then(|| format!("clock {}", pc.timezone())),

@@ -4,11 +4,12 @@ use super::names::{image, image_name, volume_name};
 use crate::status::{found, rejected};
 use pool_state::{
     PoolState,
+    features::Feature,
     rejection::PcRejection,
     spec::{PcSpec, VmSpec},
 };
 use proto::{
-    pc::{Firmware, GuestOs},
+    pc::{DiskProfile, Firmware, GuestOs},
     v1,
 };
 use std::{fmt::Display, path::Path, str::FromStr};
@@ -52,7 +53,9 @@ pub(super) fn change(
     let present = spec.pc.take();
     if is_q35 {
         let os = named.os.as_deref().map_or(Ok(GuestOs::Linux), parse)?;
-        let mut pc = present.unwrap_or_else(|| Box::new(PcSpec::new(os)));
+        let disk_profile =
+            if state.has_feature(Feature::DiskProfiles) { DiskProfile::Modern } else { DiskProfile::Legacy };
+        let mut pc = present.unwrap_or_else(|| Box::new(PcSpec { disk_profile, ..PcSpec::new(os) }));
         change_platform(state, &mut pc, named)?;
         change_devices(state, spec, &mut pc, named)?;
         spec.pc = Some(pc);
@@ -74,6 +77,7 @@ fn change_platform(state: &PoolState, pc: &mut PcSpec, named: &v1::PcSpec) -> Re
     set(&mut pc.machine_type, named.machine_type.as_deref())?;
     set(&mut pc.display, named.display.as_deref())?;
     set(&mut pc.efi_loader, named.efi_loader.as_deref())?;
+    set(&mut pc.disk_profile, named.disk_profile.as_deref())?;
     // Secure Boot implies UEFI, and BIOS turns Secure Boot off. A request for both is rejected by `PcSpec::check`.
     if named.secure_boot() {
         pc.firmware = Firmware::Uefi;
@@ -179,6 +183,7 @@ pub(super) fn message(state: &PoolState, pc: &PcSpec) -> v1::PcSpec {
         firmware_image: Some(image_name(state, pc.firmware_image)),
         uuid: Some(pc.uuid.map(|uuid| Uuid::from_bytes(uuid).to_string()).unwrap_or_default()),
         efi_loader: Some(pc.efi_loader.clone()),
+        disk_profile: Some(pc.disk_profile.to_string()),
         firmware_volume: pc.firmware_volume.map(|volume| volume_name(state, volume)).unwrap_or_default(),
     }
 }
@@ -236,6 +241,19 @@ mod tests {
             (GuestOs::Windows, DiskModel::Virtio, Firmware::Bios)
         );
         assert_eq!(changed(switched, Some(BUILTIN), |_| {}).unwrap().pc, None);
+    }
+
+    #[test]
+    fn only_new_vms_at_level_7_get_modern_disks() {
+        let at = |level, spec: &mut VmSpec| {
+            let mut state = PoolState::default();
+            state.settings.feature_level = level;
+            change(&state, spec, Some(Q35), &v1::PcSpec::default()).unwrap();
+            (spec.pc.as_ref().unwrap().disk_profile, spec.level())
+        };
+        let old = &mut VmSpec::default();
+        assert_eq!([at(6, old), at(7, old)], [(DiskProfile::Legacy, Some(6)); 2]);
+        assert_eq!(at(7, &mut VmSpec::default()), (DiskProfile::Modern, Some(7)));
     }
 
     #[test]

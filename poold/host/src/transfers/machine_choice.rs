@@ -4,7 +4,7 @@
 
 use pool_state::spec::VmSpec;
 use prost::Message as _;
-use proto::pc::{Firmware, GuestOs};
+use proto::pc::{DiskProfile, Firmware, GuestOs};
 use proto::v1::{self, BootInspection, PcSpec};
 
 const BITLOCKER_NOTE: &str = "no TPM is imported: if the disk uses BitLocker, suspend that before the export, or keep the recovery key at hand";
@@ -42,6 +42,10 @@ impl Choice {
         pc.secure_boot.get_or_insert(false);
         if pc.firmware() == Firmware::Bios.as_str() {
             pc.tpm.get_or_insert(false);
+        }
+        // Some databases of an installed Windows refuse their logs once the physical block size has changed.
+        if pc.os() != GuestOs::Linux.as_str() {
+            pc.disk_profile.get_or_insert_with(|| DiskProfile::Legacy.to_string());
         }
         let why = spec.pc.is_none().then(|| format!("the pool chose `{}`: {}", flags(&pc), boot.found));
         let bitlocker = (pc.os() == GuestOs::Windows.as_str()).then(|| BITLOCKER_NOTE.to_owned());

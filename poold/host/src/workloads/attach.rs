@@ -101,6 +101,7 @@ fn pc_config(vm: &Vm, epoch: Epoch, files: &ImageFiles) -> Option<v1::PcConfig> 
         nic_models: spec.plugged_nics().map(|(_, nic)| spec.nic_model(nic).to_string()).collect(),
         timezone: pc.timezone.clone(),
         efi_loader: pc.efi_loader.clone(),
+        disk_profile: pc.disk_profile.to_string(),
         wait_for_viewer: vm.viewer_epoch == Some(epoch),
     })
 }

@@ -204,6 +204,7 @@ fn shared() -> Shapes {
         MemoryPages,
         pc::BootDevice,
         pc::DiskModel,
+        pc::DiskProfile,
         pc::DisplayProtocol,
         pc::Firmware,
         pc::GuestOs,

@@ -70,6 +70,7 @@ const PC: &[Binding<PcSpec>] = bindings! { PcSpec:
     nic_model => NicModel;
     timezone => Timezone;
     efi_loader => EfiLoader;
+    disk_profile => DiskProfile;
     // The volume follows from the firmware and the TPM.
     firmware_volume => FirmwareVolume, |_, _| false;
     // `VmSpec::pc_changes` compares these, because it knows the devices.
@@ -95,7 +96,7 @@ impl VmSpec {
         let features =
             differing(VM, &default, self).chain(of_container).map(VmSetting::feature).chain(of_seed);
         let levels = features.filter(|feature| *feature != Feature::Base).map(Feature::level);
-        levels.chain(self.cpu_profile.and_then(level_of)).max()
+        levels.chain(self.cpu_profile.and_then(level_of)).chain(self.pc.as_deref().map(PcSpec::level)).max()
     }
 
     /// Returns the settings that differ in `to`, each with the time at which the change takes effect.

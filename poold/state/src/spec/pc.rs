@@ -8,10 +8,10 @@ use crate::{
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use types::{
-    ImageId, MacAddress, VolumeId,
+    Feature, ImageId, MacAddress, VolumeId,
     pc::{
-        BootDevice, CDROMS_MAX, DiskModel, DisplayProtocol, Firmware, GuestOs, MACHINE_TYPE_DEFAULT,
-        NicModel, is_machine_type,
+        BootDevice, CDROMS_MAX, DiskModel, DiskProfile, DisplayProtocol, Firmware, GuestOs,
+        MACHINE_TYPE_DEFAULT, NicModel, is_machine_type,
     },
 };
 
@@ -56,6 +56,9 @@ pub struct PcSpec {
     /// Path of the boot loader that gets a boot entry in new UEFI variables; empty for none.
     #[serde(default, skip_serializing_if = "is_default")]
     pub efi_loader: String,
+    /// Changes only on request, because some databases depend on the physical block size.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub disk_profile: DiskProfile,
 }
 
 impl PcSpec {
@@ -87,6 +90,16 @@ impl PcSpec {
             nic_models: BTreeMap::new(),
             timezone: String::new(),
             efi_loader: String::new(),
+            disk_profile: DiskProfile::Legacy,
+        }
+    }
+
+    /// Returns the feature level that these settings need.
+    #[must_use]
+    pub fn level(&self) -> u32 {
+        match self.disk_profile {
+            DiskProfile::Legacy => Feature::Q35.level(),
+            DiskProfile::Modern => Feature::DiskProfiles.level(),
         }
     }
 

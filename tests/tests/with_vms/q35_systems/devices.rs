@@ -59,7 +59,7 @@ fn check_nic(guest: &mut Guest<'_>, mac: &str, driver: &str) -> Result<()> {
 #[ignore = "boots Debian twice on an emulated CPU: `cargo xtask test --long`"]
 fn every_disk_and_nic_model_works_before_and_after_a_migration() -> Result<()> {
     let _turn = alone();
-    let pool = pool_with_vm("")?;
+    let pool = pool_with_vm("--disk-profile modern")?;
     for (index, ((disk, _), (nic, _))) in DISK_MODELS.iter().zip(NIC_MODELS).enumerate() {
         let mac = mac(index);
         pool.create_volume(disk, &format!("{}MiB", 16 + index), 3)?;
@@ -71,6 +71,11 @@ fn every_disk_and_nic_model_works_before_and_after_a_migration() -> Result<()> {
     for (index, (_, driver)) in DISK_MODELS.iter().enumerate() {
         let disk = find_disk(&mut guest, 16 + index)?;
         guest.run(&format!("find /sys/bus/pci/drivers/{driver}/0000*/ -name {disk} | grep ."))?;
+        assert_eq!(
+            guest.run(&format!("cat /sys/block/{disk}/queue/physical_block_size"))?,
+            "4096",
+            "{driver}"
+        );
         write_disk(&mut guest, &disk, 1)?;
         check_nic(&mut guest, &mac(index), NIC_MODELS[index].1)?;
         disks.push(disk);
@@ -86,6 +91,43 @@ fn every_disk_and_nic_model_works_before_and_after_a_migration() -> Result<()> {
     poolctl(&pool, "vm stop guest")?;
     assert_eq!(pool.vm(VM)?["power_was_cut"], false, "the guest ignored the power button");
     Ok(())
+}
+
+/// Each disk nearly always has a write that waits for a sync, which the pause interrupts.
+#[test]
+#[ignore = "boots Debian on an emulated CPU: `cargo xtask test --long`"]
+fn interrupted_virtio_and_sata_writes_are_repeated_on_the_target() -> Result<()> {
+    let _turn = alone();
+    let pool = pool_with_vm("--disk-profile modern")?;
+    for (index, (model, _)) in DISK_MODELS[..2].iter().enumerate() {
+        pool.create_volume(model, &format!("{}MiB", 16 + index), 3)?;
+        poolctl(&pool, &format!("vm set guest --add-disk {model} --disk-model {model}={model}"))?;
+    }
+    let mut guest = boot(&pool, "h1")?;
+    let disks = [find_disk(&mut guest, 16)?, find_disk(&mut guest, 17)?];
+    let inject = |fault| pool.hosts().iter().try_for_each(|host| host.inject(fault).map(drop));
+    guest.run("sync")?;
+    inject("disk sync-delay 700")?;
+    for disk in &disks {
+        guest.run(&format!("head -c 1048576 /dev/urandom > /run/{disk}"))?;
+        let block =
+            format!("dd if=/run/{disk} of=/dev/{disk} bs=4k count=1 skip=$i seek=$i oflag=direct conv=fsync");
+        guest.run(&format!(
+            "( (for i in $(seq 0 255); do {block} 2>/dev/null; done; touch /run/{disk}.done) & )"
+        ))?;
+    }
+    for host in ["h2", "h3", "h1"] {
+        let record = poolctl(&pool, &format!("vm migrate guest --to {host} --policy must-finish"))?;
+        eprintln!("downtime: {}", record["blackout_parts"]);
+        assert_eq!(record["handed_over"], true, "{record}");
+    }
+    guest.run("! ls /run/*.done")?;
+    inject("disk clear")?;
+    for disk in &disks {
+        guest.wait_for(&format!("[ -e /run/{disk}.done ]"))?;
+        check_disk(&mut guest, disk, 0)?;
+    }
+    guest.run("! dmesg | grep -E 'I/O error|exception Emask'").map(drop)
 }
 
 /// Imports a CD with one file, which has the image's name.
@@ -109,6 +151,7 @@ fn wait_for_memory(guest: &mut Guest<'_>, kib: u64) -> Result<()> {
 fn hot_plugged_devices_migrate_and_can_be_unplugged() -> Result<()> {
     let _turn = alone();
     let pool = pool_with_vm("--os linux --disk-model virtio --nic-model virtio --memory-max 1GiB")?;
+    poolctl(&pool, "vm set guest --vcpus 2")?;
     import_cd(&pool, "first")?;
     import_cd(&pool, "second")?;
     pool.create_volume("data", "16MiB", 3)?;
@@ -117,6 +160,7 @@ fn hot_plugged_devices_migrate_and_can_be_unplugged() -> Result<()> {
 
     poolctl(&pool, "vm set guest --add-disk data --memory 768MiB --cdrom first")?;
     let disk = find_disk(&mut guest, 16)?;
+    assert_eq!(guest.run(&format!("ls /sys/block/{disk}/mq | wc -l"))?, "2", "a queue for each vCPU");
     wait_for_memory(&mut guest, boot_kib + (256 << 10))?;
     wait_for_cd(&mut guest, "first")?;
     for (index, (model, driver)) in NIC_MODELS.iter().enumerate() {

@@ -5,7 +5,7 @@ use serde_json::Value;
 use std::path::Path;
 use std::time::Duration;
 use tests::wait::wait_for;
-use tests::{Accelerator, Network, Pool};
+use tests::{Injection, Network, Pool};
 
 /// Name of each test's only VM.
 pub const VM: &str = "guest";
@@ -15,7 +15,8 @@ pub const OPERATOR: &str = "10.99.0.254";
 
 /// Starts a pool with the NAT network `lan`.
 pub fn start_pool() -> Result<Pool> {
-    let pool = Pool::builder().network(Network::Namespaces).qemu(Accelerator::Tcg).start()?;
+    let pool =
+        Pool::builder().network(Network::Namespaces).emulated().injection(Injection::Faults).start()?;
     poolctl(&pool, &format!("net create lan --nat 10.7.0.0/24 --dns {OPERATOR}"))?;
     Ok(pool)
 }

@@ -73,6 +73,7 @@ export const VM_RULES = {
   "pc.nic_models": { level: 6, effect: "NextBoot" },
   "pc.timezone": { level: 6, effect: "NextBoot" },
   "pc.efi_loader": { level: 6, effect: "NextBoot" },
+  "pc.disk_profile": { level: 7, effect: "NextBoot" },
   "container": { level: 6, effect: "NextBoot" },
   "guest_kernel": { level: 6, effect: "NextBoot" },
 } as const;

@@ -51,6 +51,7 @@ fn spec(wanted: &Settings) -> v1::VmSpec {
         firmware_image: wanted.given("pc.firmware_image"),
         uuid: wanted.given("pc.uuid"),
         efi_loader: wanted.given("pc.efi_loader"),
+        disk_profile: wanted.given("pc.disk_profile"),
         firmware_volume: wanted.get("pc.firmware_volume"),
     };
     v1::VmSpec {

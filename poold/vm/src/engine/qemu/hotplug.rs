@@ -183,7 +183,7 @@ impl QemuEngine {
 
     fn add_device(&self, hardware: &mut Hardware) -> Result<(), QemuError> {
         let options = match hardware {
-            Hardware::Disk(disk) => disk.device(),
+            Hardware::Disk(disk) => disk.device(self.config.machine.disk_profile, self.config.machine.vcpus),
             Hardware::Nic(nic) => {
                 nic.boot_index = None;
                 nic.device("")

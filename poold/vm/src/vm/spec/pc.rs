@@ -74,6 +74,7 @@ pub(super) fn from_message(
         uuid,
         generation: if spec.generation == [0; 16] { uuid } else { spec.generation },
         timezone: given(&pc.timezone),
+        disk_profile: choice("pc.disk_profile", &pc.disk_profile)?,
     };
     Ok(PcConfig {
         machine,

@@ -161,8 +161,13 @@ fn signal_qemu(process: &VmProcess, signal: Signal) {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_guest_migrates_there_and_back_with_each_policy_but_post_copy() {
     let mut guest = Guest::boot(&format!("{PROBE} tpm=1"), LONG).await;
-    for policy in ["default", "gentle", "must-finish"] {
-        let record = guest.migrate(|it| (it.policy, it.downtime_ms) = (policy.to_owned(), 2000)).await;
+    for (policy, connections) in [("default", 4), ("gentle", 1), ("must-finish", 2)] {
+        let record = guest
+            .migrate(|it| {
+                (it.policy, it.downtime_ms, it.connections) = (policy.to_owned(), 2000, connections)
+            })
+            .await;
+        assert_eq!(record.connections, connections);
         guest.assert_intact().await;
         assert!(!record.memory_proved && record.blackout_parts.unwrap().last_pages > 0.0, "{record:?}");
         assert!(record.bytes_sent > 4 << 20 && record.pages.unwrap().raw > 1024, "{record:?}");
@@ -171,6 +176,27 @@ async fn a_guest_migrates_there_and_back_with_each_policy_but_post_copy() {
     let request = v1::StartOutgoingRequest { policy: "post-copy".to_owned(), ..request };
     let refused = guest.process.client.start_outgoing(request).await.unwrap_err();
     assert!(refused.message().contains("not supported on q35"), "{refused}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_guest_with_eight_vcpus_migrates_with_four_volume_threads_and_an_io_thread() {
+    let host = Host::new().await;
+    let configure = |host: &Host, epoch| v1::MachineConfig { vcpus: 8, ..host.q35_config(epoch, PROBE) };
+    let mut guest = Guest { process: host.spawn_q35(1).await, host, epoch: 1, configure };
+    guest.process.boot(guest.config(), LONG).await;
+    guest.assert_intact().await;
+    guest.migrate(|it| (it.connections, it.downtime_ms) = (4, 2000)).await;
+    guest.assert_intact().await;
+    let count = |program, name| {
+        tests::process::ProcessId::of(guest.process.process(program).as_raw())
+            .unwrap()
+            .threads()
+            .iter()
+            .filter(|it| it.name == name)
+            .count()
+    };
+    assert!(count("poold-vm", "volumes") >= 4);
+    assert_eq!(count("qemu", "IO disks"), 1);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -57,6 +57,7 @@ impl Host {
             uuid: vec![7; 16],
             boot: vec!["disk".to_owned(), "cdrom".to_owned()],
             disk_models: vec!["virtio".to_owned()],
+            disk_profile: "modern".to_owned(),
             ..Default::default()
         };
         change(&mut pc);

@@ -1,6 +1,7 @@
 //! Tests of restores, replacements and test restores.
 
 use super::*;
+use crate::spec::PcSpec;
 use crate::{
     apply::vm::tests::{
         pc::{windows, with_qemu},
@@ -16,7 +17,10 @@ use crate::{
         TransferKey,
     },
 };
-use types::{ByteCount, NetworkId, VolumeId, pc::DiskModel};
+use types::{
+    ByteCount, NetworkId, VolumeId,
+    pc::{DiskModel, DiskProfile, GuestOs},
+};
 
 fn restore(name: &str, replace: Option<VmId>) -> BackupWork {
     let options = Box::new(RestoreOptions { name: name.into(), replace, ..RestoreOptions::default() });
@@ -211,4 +215,18 @@ fn a_test_vm_is_isolated_and_deleted_however_its_attempt_ends() {
             (1, 1, alerts)
         );
     }
+}
+
+#[test]
+fn a_pool_at_level_6_restores_no_vm_with_modern_disks() {
+    let (mut pool, vm) = with_vm();
+    let mut spec = pool.vm(vm).spec.clone();
+    spec.pc = Some(Box::new(PcSpec { disk_profile: DiskProfile::Modern, ..PcSpec::new(GuestOs::Linux) }));
+    pool.back_up(vm);
+    let task = pool.begin_job(restore("copy", None));
+    let (attempt, vm) = (pool.job(task).current(), Some(Box::new(restored_vm(&spec))));
+    let command = BackupCommand::Restored { attempt, disks: Vec::new(), vm, details: Box::default() }.into();
+    pool.state.check_level(&command).unwrap();
+    pool.state.settings.feature_level = 6;
+    pool.state.check_level(&command).unwrap_err();
 }

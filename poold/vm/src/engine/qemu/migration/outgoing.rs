@@ -4,6 +4,7 @@ use super::monitor::{Monitor, StreamError, TICK, call, query};
 use super::write_through::WriteThrough;
 use crate::engine::departure::{Departure, Mobility, drain_devices};
 use crate::engine::qemu::QemuEngine;
+use crate::engine::qemu::os;
 use crate::engine::suspend::save::Saver;
 use crate::engine::{Engine as _, EngineError};
 use crate::frame::fence::lock;
@@ -22,7 +23,7 @@ use std::fs::File;
 use std::net::Shutdown;
 use std::os::unix::net::UnixStream;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
 /// QEMU's run state while a migration has stopped the vCPUs. It refuses `cont`.
@@ -84,10 +85,6 @@ impl OutgoingStream {
 
     fn monitor(&self) -> &Monitor {
         self.monitor.get().expect("the stream was started")
-    }
-
-    fn write_through(&self) -> std::sync::MutexGuard<'_, Option<WriteThrough>> {
-        self.write_through.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn is_interrupted(&self) -> bool {
@@ -177,7 +174,7 @@ impl StreamSource for OutgoingStream {
     }
 
     fn expect_pause(&self, pages_remaining: u64) -> Result<(), VmError> {
-        let mut mode = self.write_through();
+        let mut mode = os::lock(&self.write_through);
         if mode.is_none() && pages_remaining <= NEAR_END_PAGES {
             *mode = Some(
                 WriteThrough::begin(&self.engine, &self.departure)
@@ -188,7 +185,7 @@ impl StreamSource for OutgoingStream {
     }
 
     fn start(&self, limits: StreamLimits) -> Result<UnixStream, VmError> {
-        if self.write_through().is_none() {
+        if os::lock(&self.write_through).is_none() {
             self.departure.runtime.block_on(self.departure.flush());
         }
         let capabilities = vec![
@@ -232,7 +229,7 @@ impl StreamSource for OutgoingStream {
         self.call(&Continue { state: Phase::PreSwitchover })?;
         let (progress, last_pages) = (progress(&self.wait_for(Phase::Completed)?), held.elapsed());
         drop(excuse);
-        *self.write_through() = None;
+        *os::lock(&self.write_through) = None;
         if self.layout.get() != Some(&self.engine.save_layout()) {
             return Err(VmError::new("send its state", "its devices changed meanwhile; try again"));
         }
@@ -255,7 +252,7 @@ impl StreamSource for OutgoingStream {
     }
 
     fn resume(&self) -> Result<(), VmError> {
-        *self.write_through() = None;
+        *os::lock(&self.write_through) = None;
         if self.monitor.get().is_none() {
             return Ok(());
         }
