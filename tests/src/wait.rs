@@ -65,11 +65,14 @@ pub async fn until<T, F: Future<Output = Option<T>>>(
 ) -> T {
     let start = Instant::now();
     loop {
+        let polled = Instant::now();
         if let Some(found) = look().await {
             return found;
         }
         assert!(start.elapsed() < deadline, "timed out after {deadline:?}: {what}");
-        tokio::time::sleep(pause(start.elapsed())).await;
+        // On an emulated CPU, polls at a fixed rate would starve the awaited work.
+        let rest = (polled.elapsed() * 9).min(Duration::from_secs(1));
+        tokio::time::sleep(pause(start.elapsed()).max(rest)).await;
     }
 }
 

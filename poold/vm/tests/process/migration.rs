@@ -7,6 +7,8 @@ use std::time::Duration;
 
 pub const LONG: Duration = Duration::from_secs(600);
 pub const MIGRATION: u64 = 9;
+/// Sending more than this is no progress, so that a migration which does not converge times out.
+const PROGRESS_MIB_MAX: u64 = 256;
 const CMDLINE: &str = "wss=16M rate=0 disk=1";
 
 pub struct Pair {
@@ -111,14 +113,25 @@ async fn watch(process: &VmProcess) -> tokio::task::JoinHandle<Vec<String>> {
     })
 }
 
+/// Waits for a phase of the migration. The deadline restarts whenever the migration advances, because the time for
+/// encrypting and hashing memory differs a hundredfold between a real and an emulated CPU.
 pub async fn wait_phase(process: &VmProcess, word: &str) -> v1::MachineStatus {
-    until(word, || async {
-        let status = process.status().await;
-        let phase = status.migration.as_ref().map(|migration| migration.phase.clone());
-        assert!(phase.as_deref() == Some(word) || phase.as_deref() != Some("failed"), "{status:?}");
-        (phase.as_deref() == Some(word)).then_some(status)
-    })
-    .await
+    let mut reached = None;
+    loop {
+        let (status, progress) = until(&format!("{word}, after {reached:?}"), || async {
+            let status = process.status().await;
+            let migration = status.migration.as_ref()?;
+            let sent_mib = migration.record.as_ref().map_or(0, |record| record.bytes_sent >> 20);
+            let progress = (migration.phase.clone(), sent_mib.min(PROGRESS_MIB_MAX));
+            assert!(migration.phase == word || migration.phase != "failed", "{status:?}");
+            (reached.as_ref() != Some(&progress)).then_some((status, progress))
+        })
+        .await;
+        if progress.0 == word {
+            return status;
+        }
+        reached = Some(progress);
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

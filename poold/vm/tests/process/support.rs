@@ -193,7 +193,7 @@ impl Host {
                 address: String::new(),
                 isr_incarnation: self.server.incarnation().0,
                 certificate_sha256: self.server.certificate_fingerprint().0.to_vec(),
-                socket: String::new(),
+                ..Default::default()
             }],
             epoch_history: own.epoch_history.iter().map(start).collect(),
             min_isr: 1,
@@ -315,6 +315,8 @@ fn program() -> PathBuf {
 pub struct VmProcess {
     child: Child,
     log: PathBuf,
+    /// Keeps the log readable for a failed test whose directory has been deleted already.
+    log_file: File,
     pub client: MachineClient<Channel>,
 }
 
@@ -333,7 +335,7 @@ impl VmProcess {
         let channel =
             Endpoint::from_static("http://machine").connect_with_connector(connector).await.unwrap();
         let client = MachineClient::new(channel).max_decoding_message_size(4 << 20);
-        Self { child, log, client }
+        Self { child, log_file: File::open(&log).unwrap(), log, client }
     }
 
     /// Returns the process's log so far.
@@ -410,7 +412,11 @@ impl Drop for VmProcess {
         let _ = self.child.kill();
         let _ = self.child.wait();
         if std::thread::panicking() {
-            eprintln!("{}:\n{}", self.log.display(), std::fs::read_to_string(&self.log).unwrap_or_default());
+            eprintln!(
+                "{}:\n{}",
+                self.log.display(),
+                std::io::read_to_string(&self.log_file).unwrap_or_default()
+            );
         }
     }
 }
