@@ -54,7 +54,7 @@ pub enum ValueError {
     #[error(
         "`{text}` is not a setting; use name=NAME, replicas-default=N, cpu-overcommit=N, cpu-profile=NAME, \
          scrub-interval=DURATION (or never), scrub-rate=BYTES, resync-rate=BYTES (or unlimited), \
-         unclaimed-keep=DURATION (or never), \
+         unclaimed-keep=DURATION (or never), recovery-time=DURATION, \
          balance-interval=DURATION (or never), balance-threshold=PERCENT, disk-balance=on (or off) \
          or nbd-listen=DIR,PORTS (or any)"
     )]
@@ -336,6 +336,8 @@ pub enum Setting {
     DiskBalance(bool),
     /// `resync-rate=BYTES`; 0 stands for `unlimited`.
     ResyncRate(ByteCount),
+    /// `recovery-time=DURATION`.
+    RecoveryTime(Duration),
     /// Interval of automatic balancing: `balance-interval=DURATION` or `balance-interval=never`.
     BalanceInterval(Duration),
     /// `balance-threshold=PERCENT`.
@@ -358,6 +360,7 @@ impl Setting {
             Self::BalanceThreshold(_) => "balance-threshold",
             Self::NbdListen(_) => "nbd-listen",
             Self::ResyncRate(_) => "resync-rate",
+            Self::RecoveryTime(_) => "recovery-time",
             Self::DiskBalance(_) => "disk-balance",
         }
     }
@@ -397,6 +400,7 @@ pub fn setting(text: &str) -> Result<Setting, ValueError> {
         "disk-balance" if matches!(value, "on" | "off") => Ok(Setting::DiskBalance(value == "on")),
         "disk-balance" => Err(wrong("choose on or off")),
         "nbd-listen" => Ok(Setting::NbdListen(value.to_owned())),
+        "recovery-time" => duration_s(value).map(Setting::RecoveryTime),
         "resync-rate" if value == "unlimited" => Ok(Setting::ResyncRate(ByteCount(0))),
         "resync-rate" => some_rate(value)
             .map(Setting::ResyncRate)

@@ -49,6 +49,8 @@ fn pool() {
         balance_threshold_percent: 20,
         disk_balance: true,
         resync_bytes_per_s: 7,
+        recovery_time_ms: 5,
+        effective_recovery_time_ms: 6,
         usable_bytes: 9,
         usable_free_bytes: 8,
     };
@@ -65,6 +67,7 @@ fn pool() {
             "cpu_profile": "host-common", "scrub_interval_ms": 1000, "scrub_bytes_per_s": 64,
             "unclaimed_keep_ms": 5, "warnings": ["renew"], "ca_ends_ms": 6, "nbd_listen": "any",
             "replica_shortage": "short", "balance_interval_ms": 7, "balance_threshold_percent": 20,
+            "recovery_time_ms": 5, "effective_recovery_time_ms": 6,
             "disk_balance": true, "resync_bytes_per_s": 7, "usable_bytes": 9, "usable_free_bytes": 8})
     );
 }

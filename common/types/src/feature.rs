@@ -162,6 +162,8 @@ pub enum Feature {
     FlushedBoots,
     /// A notification channel records the recipients that refused a message.
     PartialDeliveries,
+    /// The time after which a silent host is declared down is a setting.
+    RecoveryTime,
 }
 
 impl Feature {
@@ -241,7 +243,8 @@ impl Feature {
             | Self::TeamHandOver
             | Self::ScrubCursors
             | Self::FlushedBoots
-            | Self::PartialDeliveries => 7,
+            | Self::PartialDeliveries
+            | Self::RecoveryTime => 7,
         }
     }
 }

@@ -121,6 +121,7 @@ impl PoolState {
                 set.balance_threshold_percent.map(|_| Feature::AutomaticBalance.level()),
                 set.resync_bytes_per_s.map(|_| Feature::ReplicaMoves.level()),
                 set.disk_balance.map(|_| Feature::ReplicaMoves.level()),
+                set.recovery_time_ms.map(|_| Feature::RecoveryTime.level()),
             ]
             .into_iter()
             .fold(None, Option::max),

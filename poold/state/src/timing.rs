@@ -165,6 +165,20 @@ impl Timing {
         }
     }
 
+    /// Returns these settings with the lease that suits a recovery time.
+    #[must_use]
+    pub fn with_recovery_time(self, ms: u64) -> Self {
+        // The margins grow no further than the default's.
+        let scale_ms = ms.min(Self::default().host_lost_ms);
+        Self {
+            lease_ttl_ms: ms - scale_ms.div_ceil(3),
+            fence_exit_ms: scale_ms / 5,
+            host_lost_ms: ms,
+            voter_replace_ms: ms + scale_ms,
+            ..self
+        }
+    }
+
     /// Returns the restart delay in milliseconds after this many consecutive failures; the first restart is immediate.
     pub(crate) fn restart_pause_ms(&self, failures: u32) -> u64 {
         let doublings = failures.saturating_sub(2).min(RESTARTS_MAX);
@@ -208,6 +222,14 @@ impl Timing {
             None => Ok(()),
         }
     }
+}
+
+/// A shorter recovery time that applies once all longer leases have expired.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PendingRecoveryTime {
+    pub ms: u64,
+    /// Index of the entry from which on leases are short enough.
+    pub since: u64,
 }
 
 #[cfg(test)]

@@ -81,6 +81,7 @@ export function servePool(router: ConnectRouter, world: World, scene: Scene): vo
         scrubIntervalMs: change.scrubIntervalMs ?? pool.scrubIntervalMs,
         scrubBytesPerS: change.scrubBytesPerS || pool.scrubBytesPerS,
         resyncBytesPerS: change.resyncBytesPerS ?? pool.resyncBytesPerS,
+        recoveryTimeMs: change.recoveryTimeMs ?? pool.recoveryTimeMs,
         diskBalance: change.diskBalance ?? pool.diskBalance,
         unclaimedKeepMs: keepMs,
         nbdListen: change.nbdListen || pool.nbdListen,

@@ -259,6 +259,10 @@ limits! {
     pub const UNCLAIMED_KEEP_MS_MIN: u64 = 24 * 3_600_000;
     /// Longest configurable retention of lost-found data: ten years.
     pub const UNCLAIMED_KEEP_MS_MAX: u64 = 3_653 * 24 * 3_600_000;
+    /// Shortest recovery time. Its lease still outlasts two lost renewals.
+    pub const RECOVERY_TIME_MS_MIN: u64 = 5_000;
+    /// Longest recovery time.
+    pub const RECOVERY_TIME_MS_MAX: u64 = 300_000;
     /// Maximum number of disks per host; each disk has its own threads and log.
     pub const DISKS_PER_HOST_MAX: usize = 32;
     /// Longest path of a disk's directory in bytes.

@@ -138,6 +138,7 @@ settings! {
         UnclaimedKeep = "unclaimed_keep_ms", ChosenCopies, Now, [UNCLAIMED_KEEP_MS_MIN, UNCLAIMED_KEEP_MS_MAX];
         NbdListen = "nbd_listen", NbdPolicy, Now;
         ResyncRate = "resync_bytes_per_s", ReplicaMoves, Now, [SCRUB_BYTES_PER_S_MIN, BANDWIDTH_MAX];
+        RecoveryTime = "recovery_time_ms", RecoveryTime, Now, [RECOVERY_TIME_MS_MIN, RECOVERY_TIME_MS_MAX];
         DiskBalance = "disk_balance", ReplicaMoves, Now;
         BalanceInterval = "balance_interval_ms", AutomaticBalance, Now, [BALANCE_INTERVAL_MS_MIN, BALANCE_INTERVAL_MS_MAX];
         BalanceThreshold = "balance_threshold_percent", AutomaticBalance, Now, [BALANCE_SPREAD_PERMILLE / 10, 100];

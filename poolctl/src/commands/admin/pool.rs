@@ -49,6 +49,7 @@ pub enum PoolCommand {
     ///   balance-interval=TIME    Time between runs of automatic balancing, such as 1h, or never
     ///   balance-threshold=NUMBER Difference in memory load between hosts above which it acts, in percent
     ///   resync-rate=SIZE         Bytes per second that rebuilds and moves write to each disk, or unlimited
+    ///   recovery-time=TIME       Silence after which the VMs of a host restart elsewhere, from 5s to 5m
     ///   disk-balance=on|off      Whether replicas move from fuller disks to emptier ones
     #[command(verbatim_doc_comment)]
     Set {
@@ -124,6 +125,9 @@ async fn set(settings: Vec<Setting>, session: &mut Session) -> Result<(), Failur
                 request.balance_interval_ms = Some(u64::try_from(interval.as_millis()).unwrap_or(u64::MAX));
             }
             Setting::BalanceThreshold(percent) => request.balance_threshold_percent = Some(percent),
+            Setting::RecoveryTime(time) => {
+                request.recovery_time_ms = Some(u64::try_from(time.as_millis()).unwrap_or(u64::MAX))
+            }
             Setting::ResyncRate(rate) => request.resync_bytes_per_s = Some(rate.0),
             Setting::DiskBalance(is_on) => request.disk_balance = Some(is_on),
             Setting::NbdListen(policy) => request.nbd_listen = policy,
@@ -145,6 +149,10 @@ async fn set(settings: Vec<Setting>, session: &mut Session) -> Result<(), Failur
         require_level(session, PoolSetting::DiskBalance.feature(), "setting disk-balance or resync-rate")
             .await?;
     }
+    let sets_recovery = request.recovery_time_ms.is_some();
+    if sets_recovery {
+        require_level(session, PoolSetting::RecoveryTime.feature(), "setting recovery-time").await?;
+    }
     let pool = call!(session.client, PoolServiceClient, set, request).await?;
     let mut sentence = format!(
         "pool {}: replicas-default {}, cpu-overcommit {}, cpu-profile {}",
@@ -156,7 +164,20 @@ async fn set(settings: Vec<Setting>, session: &mut Session) -> Result<(), Failur
     if sets_disks {
         sentence += &format!(", disk-balance {}, resync-rate {}", disk_balance(&pool), resync_rate(&pool));
     }
+    if sets_recovery {
+        sentence += &format!(", recovery-time {}", recovery_time(&pool));
+    }
     session.output.changed(&pool, &sentence)
+}
+
+fn recovery_time(pool: &Pool) -> String {
+    match (pool.recovery_time_ms, pool.effective_recovery_time_ms) {
+        (0, _) => String::new(),
+        (ms, old_ms) if ms < old_ms => {
+            format!("{} ({} until older leases have expired)", show_ms(ms), show_ms(old_ms))
+        }
+        (ms, _) => show_ms(ms),
+    }
 }
 
 fn resync_rate(pool: &Pool) -> String {
@@ -259,6 +280,7 @@ impl Object for v1::Pool {
         "BALANCING",
         "DISK BALANCE",
         "RESYNC RATE",
+        "RECOVERY TIME",
         "USABLE SPACE",
     ];
 
@@ -291,6 +313,7 @@ impl Object for v1::Pool {
             balancing(self),
             disk_balance(self).to_owned(),
             resync_rate(self),
+            recovery_time(self),
             match self.usable_bytes {
                 0 => String::new(),
                 all => {

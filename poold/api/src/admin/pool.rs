@@ -84,6 +84,8 @@ pub fn view(consensus: &Consensus, state: &PoolState) -> v1::Pool {
         balance_threshold_percent: state.balancing.threshold_percent,
         disk_balance: pool_state::planner::disks::is_enabled(state),
         resync_bytes_per_s: state.settings.resync_bytes_per_s,
+        recovery_time_ms: state.recovery_time_ms(),
+        effective_recovery_time_ms: state.settings.timing.host_lost_ms,
         usable_bytes,
         usable_free_bytes,
     }
@@ -217,6 +219,7 @@ impl PoolService for PoolApi {
             balance_threshold_percent,
             disk_balance,
             resync_bytes_per_s,
+            recovery_time_ms,
         } = request.into_inner();
         let nbd_policy = (!nbd_listen.is_empty()).then(|| nbd_listen.parse()).transpose();
         let nbd_policy =
@@ -235,11 +238,12 @@ impl PoolService for PoolApi {
             balance_threshold_percent,
             disk_balance,
             resync_bytes_per_s,
+            recovery_time_ms,
         };
         if change == PoolChange::default() {
             return Err(Status::invalid_argument(
                 "no setting is given: name, replicas-default, cpu-overcommit, cpu-profile, scrub-interval, scrub-rate, \
-                 unclaimed-keep, balance-interval, balance-threshold, disk-balance, resync-rate or nbd-listen",
+                 unclaimed-keep, balance-interval, balance-threshold, disk-balance, resync-rate, recovery-time or nbd-listen",
             ));
         }
         let command = Command::Govern(Govern::SetPool(change));

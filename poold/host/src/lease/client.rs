@@ -1,8 +1,10 @@
 //! Lease client: renews this host's lease and forwards its deadline to the VM processes.
 
+use super::leader::Grant;
+
 use super::{LeaderHandle, fencing};
 use crate::supervisor::{ProcessKey, ProcessStatus, ProcessView, Supervisor};
-use pool_state::lease::{HostLease, HostLeaseCommand, HostLeaseEvent};
+use pool_state::lease::{HostLease, HostLeaseEvent};
 use pool_state::state::Unfenced;
 use poold_core::clock::{self, boottime, boottime_ns, unix_ms};
 use poold_core::context::NodeContext;
@@ -18,15 +20,24 @@ use tokio::sync::{mpsc, watch};
 const RENEWALS_MAX: usize = 16;
 
 /// Handle of the lease client. Clones share their state.
-#[derive(Clone)]
+#[derive(Clone, Default)]
 pub struct LeaseClient {
-    /// Expiry of this host's lease in nanoseconds on CLOCK_BOOTTIME, or 0 before the first lease.
-    deadline_ns: watch::Sender<u64>,
+    lease: watch::Sender<Lease>,
 }
 
-impl Default for LeaseClient {
-    fn default() -> Self {
-        Self { deadline_ns: watch::Sender::new(0) }
+/// This host's lease, as of its last renewal.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Lease {
+    /// Expiry on CLOCK_BOOTTIME, or 0 before the first lease.
+    pub(super) deadline_ns: u64,
+    length_ms: u64,
+}
+
+impl Lease {
+    /// Returns the deadline for a process of release 0.3 or older, whose vCPUs always get `fence_exit_ms` to stop. The
+    /// leader waits half a lease for that.
+    fn deadline_with(self, fence_exit_ms: u64) -> u64 {
+        self.deadline_ns.saturating_sub(fence_exit_ms.saturating_sub(self.length_ms / 2) * 1_000_000)
     }
 }
 
@@ -34,14 +45,14 @@ impl LeaseClient {
     /// Returns the time until this host's lease ends.
     #[must_use]
     pub fn remaining(&self) -> Duration {
-        Duration::from_nanos(self.deadline_ns.borrow().saturating_sub(boottime_ns()))
+        Duration::from_nanos(self.lease.borrow().deadline_ns.saturating_sub(boottime_ns()))
     }
 
     /// Sends this host's current lease deadline to a newly started VM or volume process, unless the lease has expired.
     pub async fn pass_on(&self, context: &NodeContext, supervisor: &Supervisor, key: ProcessKey) {
-        let deadline_ns = *self.deadline_ns.borrow();
-        if deadline_ns > boottime_ns() {
-            extend(context, supervisor, key, deadline_ns, Placement::Unknown).await;
+        let lease = *self.lease.borrow();
+        if lease.deadline_ns > boottime_ns() {
+            extend(context, supervisor, key, lease, Placement::Unknown).await;
         }
     }
 }
@@ -74,7 +85,7 @@ pub async fn run_client(
     tokio::join!(
         renew_task(&context, &supervisor, &leader, &client, &identity),
         pass_task(&context, &supervisor, &client),
-        fencing::run(&context, &supervisor, client.deadline_ns.subscribe())
+        fencing::run(&context, &supervisor, client.lease.subscribe())
     );
 }
 
@@ -91,39 +102,33 @@ async fn renew_task(
     let (answers, mut answered) = mpsc::channel(RENEWALS_MAX);
     loop {
         let retry = lease.retry_ns(boottime_ns()).map_or(Duration::MAX, Duration::from_nanos);
-        let event = tokio::select! {
-            Some(event) = answered.recv() => event,
-            _ = tokio::time::timeout(retry, ticks.next()) => {
-                lease.renew_on_next_tick();
-                HostLeaseEvent::Tick
+        tokio::select! {
+        Some((sent_ns, Grant { ttl_ms, lease_ms })) = answered.recv() => {
+            // An answer that has expired may predate a change of the recovery time.
+            if ttl_ms.saturating_mul(1_000_000) > boottime_ns().saturating_sub(sent_ns) {
+                lease.set_length(lease_ms);
+                lease.handle(boottime_ns(), HostLeaseEvent::Answered { sent_ns, ttl_ms });
+                client.lease.send_replace(Lease { deadline_ns: lease.deadline_ns(), length_ms: lease_ms });
             }
-            () = context.shutdown.cancelled() => return,
-        };
-        for command in lease.handle(boottime_ns(), event) {
-            match command {
-                HostLeaseCommand::SendRenewal => {
-                    let Ok(answer) = answers.clone().try_reserve_owned() else { continue };
-                    let request = renewal(context, supervisor, identity);
-                    let (context, leader) = (context.clone(), leader.clone());
-                    // Time out well within the lease's TTL, so that renewals sent to a dead leader don't block those to
-                    // its successor.
-                    let limit = Duration::from_millis(timing.lease_ttl_ms / 4);
-                    tokio::spawn(async move {
-                        let sent_ns = boottime_ns();
-                        let renewed = tokio::time::timeout(limit, renew(&context, &leader, request)).await;
-                        if let Ok(Some(granted)) = renewed {
-                            if let Some(followed) = granted.quorum_time(sent_ns, timing.lease_ttl_ms) {
-                                context.consensus.note_lease(followed, granted.applied);
-                            }
-                            answer.send(HostLeaseEvent::Answered { sent_ns, ttl_ms: granted.ttl_ms });
-                        }
-                    });
-                }
-                HostLeaseCommand::Deadline { boottime_ns } => {
-                    client.deadline_ns.send_replace(boottime_ns);
-                }
-            }
+            continue;
         }
+        _ = tokio::time::timeout(retry, ticks.next()) => {}
+        () = context.shutdown.cancelled() => return}
+        let Ok(answer) = answers.clone().try_reserve_owned() else { continue };
+        let request = renewal(context, supervisor, identity);
+        let (context, leader) = (context.clone(), leader.clone());
+        // Time out early, so that renewals sent to a dead leader don't block those to its successor.
+        let limit = Duration::from_millis(timing.lease_renew_ms * 5 / 2);
+        tokio::spawn(async move {
+            let sent_ns = boottime_ns();
+            let renewed = tokio::time::timeout(limit, renew(&context, &leader, request)).await;
+            if let Ok(Some(granted)) = renewed {
+                if let Some(followed) = granted.quorum_time(sent_ns) {
+                    context.consensus.note_lease(followed, granted.applied);
+                }
+                answer.send((sent_ns, Grant { ttl_ms: granted.ttl_ms, lease_ms: granted.lease_ms }));
+            }
+        });
     }
 }
 
@@ -131,16 +136,18 @@ async fn renew_task(
 struct LeaseGrant {
     /// Granted lease duration in milliseconds, or 0 if the renewal was refused.
     ttl_ms: u64,
+    /// Length of a whole lease.
+    lease_ms: u64,
     /// Index of the last entry that the leader had applied, or 0 if not reported.
     applied: u64,
 }
 
 impl LeaseGrant {
     /// Returns a lower bound, on CLOCK_BOOTTIME, for the time at which a quorum last acknowledged the leader. The bound
-    /// follows from the granted TTL, because the leader shortens the full TTL, `whole_ms`, by the age of that
+    /// follows from the granted TTL, because the leader shortens the full TTL, `lease_ms`, by the age of that
     /// acknowledgement.
-    fn quorum_time(&self, sent_ns: u64, whole_ms: u64) -> Option<Duration> {
-        let proof = Duration::from_millis(whole_ms.saturating_sub(self.ttl_ms));
+    fn quorum_time(&self, sent_ns: u64) -> Option<Duration> {
+        let proof = Duration::from_millis(self.lease_ms.saturating_sub(self.ttl_ms));
         (self.ttl_ms > 0).then(|| Duration::from_nanos(sent_ns).saturating_sub(proof))
     }
 }
@@ -153,21 +160,24 @@ async fn renew(
 ) -> Option<LeaseGrant> {
     let leading = context.consensus.leader()?;
     if leading == context.host {
-        let ttl_ms = leader.renew(&context.consensus, context.host).await;
+        let Grant { ttl_ms, lease_ms } = leader.renew(&context.consensus, context.host).await;
         leader.clocks.lead(context.consensus.local().members().filter(|host| host.is_up()).count());
-        return Some(LeaseGrant { ttl_ms, applied: 0 });
+        return Some(LeaseGrant { ttl_ms, lease_ms, applied: 0 });
     }
     let sent = boottime();
     match context.clients.lease(leading).ok()?.renew(request).await {
         Ok(response) => {
-            let RenewLeaseResponse { ttl_ms, applied_index: applied, pool_ms, .. } = response.into_inner();
+            let RenewLeaseResponse { ttl_ms, lease_ms, applied_index: applied, pool_ms, .. } =
+                response.into_inner();
             if pool_ms == 0 {
                 // The leader runs an older release, which does not report the pool's time.
                 leader.clocks.trust_own();
             } else if ttl_ms > 0 && boottime().saturating_sub(sent) < clock::TOLERANCE / 2 {
                 clock::agree(pool_ms);
             }
-            Some(LeaseGrant { ttl_ms, applied })
+            let lease_ms =
+                if lease_ms == 0 { context.consensus.local().settings.timing.lease_ttl_ms } else { lease_ms };
+            Some(LeaseGrant { ttl_ms, lease_ms, applied })
         }
         Err(status) => {
             tracing::debug!(leader = %leading, error = status.message(), "lease not renewed");
@@ -198,7 +208,7 @@ async fn pass_task(context: &NodeContext, supervisor: &Supervisor, client: &Leas
         let present: BTreeSet<ProcessKey> =
             supervisor.processes().into_iter().map(|process| process.key).collect();
         for &key in present.difference(&known) {
-            tokio::spawn(pass_to(context.clone(), supervisor.clone(), key, client.deadline_ns.subscribe()));
+            tokio::spawn(pass_to(context.clone(), supervisor.clone(), key, client.lease.subscribe()));
         }
         known = present;
         tokio::select! {
@@ -213,13 +223,13 @@ async fn pass_to(
     context: NodeContext,
     supervisor: Supervisor,
     key: ProcessKey,
-    mut deadlines: watch::Receiver<u64>,
+    mut deadlines: watch::Receiver<Lease>,
 ) {
     loop {
-        let deadline_ns = *deadlines.borrow_and_update();
+        let lease = *deadlines.borrow_and_update();
         let Some(process) = supervisor.process(key) else { return };
         // Forward the deadline only if it is in the future, which it isn't before the first lease or after an expiry.
-        if deadline_ns > boottime_ns() {
+        if lease.deadline_ns > boottime_ns() {
             let first = awaits_first_lease(&context, &process);
             let placement = if first || has_lapsed(&process) {
                 read_placement(&context, key).await
@@ -229,7 +239,7 @@ async fn pass_to(
             // A VM process accepts its first lease unconditionally, so grant that lease only after the pool has
             // confirmed the VM's placement.
             if !first || placement == Placement::Confirmed {
-                extend(&context, &supervisor, key, deadline_ns, placement).await;
+                extend(&context, &supervisor, key, lease, placement).await;
             }
         }
         tokio::select! {
@@ -276,15 +286,20 @@ async fn extend(
     context: &NodeContext,
     supervisor: &Supervisor,
     key: ProcessKey,
-    deadline_ns: u64,
+    lease: Lease,
     placement: Placement,
 ) {
     let Some(machine) = supervisor.machine(key) else { return };
     let state = context.consensus.unfiltered();
+    let status = supervisor.process(key).and_then(|process| process.status);
+    let is_current = status.is_some_and(|status| status.fenced_revision.is_some());
+    // An older process was started with the timing of `poold init`, whose renewal interval never changes.
+    let old_exit_ms = 3 * state.settings.timing.lease_renew_ms;
     let request = ExtendLeaseRequest {
+        lease_ms: lease.length_ms,
         unfenced: key.subject.vm().is_some() && state.unfenced.get(&context.host) == Some(&Unfenced::Active),
         revision: state.revision,
-        deadline_boottime_ns: deadline_ns,
+        deadline_boottime_ns: if is_current { lease.deadline_ns } else { lease.deadline_with(old_exit_ms) },
         placement_confirmed: placement == Placement::Confirmed,
     };
     match machine.extend_lease(request).await {
@@ -301,8 +316,19 @@ mod tests {
 
     #[test]
     fn a_lease_tells_when_a_majority_followed_its_leader() {
-        let followed = |ttl_ms| LeaseGrant { ttl_ms, applied: 7 }.quorum_time(20_000_000_000, 10_000);
+        let followed =
+            |ttl_ms| LeaseGrant { ttl_ms, lease_ms: 10_000, applied: 7 }.quorum_time(20_000_000_000);
         assert_eq!(followed(9_600), Some(Duration::from_millis(19_600)));
         assert_eq!(followed(0), None, "it was not granted");
+    }
+
+    #[test]
+    fn an_older_process_has_exited_within_every_recovery_time() {
+        for ms in [5_000, 7_001, 9_000, 15_000, 300_000] {
+            let length_ms = pool_state::timing::Timing::default().with_recovery_time(ms).lease_ttl_ms;
+            let lease = Lease { deadline_ns: length_ms * 1_000_000, length_ms };
+            assert!(lease.deadline_with(3_000) / 1_000_000 + 3_000 <= ms);
+            assert_eq!(lease.deadline_with(3_000) == lease.deadline_ns, ms >= 9_000);
+        }
     }
 }

@@ -1,16 +1,17 @@
 //! Keeps the pool's record of whether this host's guests depend on its lease up to date.
 
+use super::client::Lease;
 use crate::supervisor::{ProcessStatus, Supervisor};
 use pool_state::{command::HostCommand, state::Unfenced};
 use poold_core::context::NodeContext;
 use tokio::sync::watch;
 
 /// Checks the record at each extension of the lease, until the node stops.
-pub async fn run(context: &NodeContext, supervisor: &Supervisor, mut deadlines: watch::Receiver<u64>) {
+pub async fn run(context: &NodeContext, supervisor: &Supervisor, mut deadlines: watch::Receiver<Lease>) {
     let host = context.host;
     let work = async {
         while deadlines.changed().await.is_ok() {
-            let (state, deadline_ns) = (context.consensus.local(), *deadlines.borrow());
+            let (state, deadline_ns) = (context.consensus.local(), deadlines.borrow().deadline_ns);
             if state.is_fencing_outdated(host) {
                 context.report(HostCommand::UpdateFencing { host }.into()).await;
             } else if let Some(&Unfenced::Ending { since }) = state.unfenced.get(&host) {

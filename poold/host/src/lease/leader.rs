@@ -62,9 +62,18 @@ impl Decision {
     }
 }
 
+/// The leader's answer to a renewal.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Grant {
+    /// The granted time, counted from when the request was sent, or 0 if refused.
+    pub ttl_ms: u64,
+    /// Length of a whole lease.
+    pub lease_ms: u64,
+}
+
 struct Renewal {
     host: HostId,
-    answer: oneshot::Sender<u64>,
+    answer: oneshot::Sender<Grant>,
 }
 
 /// The lease table's view of host liveness. Empty when this host is not the leader.
@@ -99,17 +108,16 @@ impl LeaderHandle {
         )
     }
 
-    /// Renews the lease of a host. Returns the granted time in milliseconds, counted from when the host sent its
-    /// request, or 0 if refused.
-    pub async fn renew(&self, consensus: &Consensus, host: HostId) -> u64 {
+    /// Renews the lease of a host.
+    pub async fn renew(&self, consensus: &Consensus, host: HostId) -> Grant {
         consensus.note_renewal(host);
         consensus.await_heartbeat().await;
         let (answer, answered) = oneshot::channel();
         // Refuse the lease if the leader task has ended.
         if self.renewals.send(Renewal { host, answer }).await.is_err() {
-            return 0;
+            return Grant::default();
         }
-        answered.await.unwrap_or(0)
+        answered.await.unwrap_or_default()
     }
 
     /// Returns how far each other host's clock is ahead of this host's, in milliseconds.
@@ -162,6 +170,7 @@ async fn table_task(context: &NodeContext, mut queue: LeaderQueue, decisions: mp
         };
         let now_leads = context.consensus.is_leader().then(|| context.consensus.term());
         let state = context.consensus.local();
+        table.observe(now_ms(), &state);
         // On each tick and leadership change, load the unresponsive hosts from the pool state into the lease table. A
         // new leader needs them before it grants a lease.
         if renewal.is_none() || now_leads != leads {
@@ -178,7 +187,7 @@ async fn table_task(context: &NodeContext, mut queue: LeaderQueue, decisions: mp
             Some(renewal) => {
                 let ttl_ms = answer(context, &mut table, &state, renewal.host, leads, &decisions);
                 // The send fails only if the host's lease renewal request has timed out. The host then retries.
-                let _ = renewal.answer.send(ttl_ms);
+                let _ = renewal.answer.send(Grant { ttl_ms, lease_ms: state.settings.timing.lease_ttl_ms });
             }
             None if leads.is_some() => {
                 let age_ms = context.consensus.quorum_ack_age().map_or(u64::MAX, milliseconds);

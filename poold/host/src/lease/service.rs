@@ -1,6 +1,7 @@
 //! gRPC `LeaseService`, which passes other hosts' renewals to the leader task.
 
 use super::LeaderHandle;
+use super::leader::Grant;
 use poold_core::auth::require_host;
 use poold_core::clock::pool_ms;
 use poold_core::context::NodeContext;
@@ -35,9 +36,15 @@ impl LeaseService for LeaseApi {
             return Err(Status::permission_denied(format!("{caller} asked for the lease of {host}")));
         }
         self.leader.clocks.note(host, request.get_ref().clock_ms);
-        let ttl_ms = self.leader.renew(&self.context.consensus, host).await;
+        let Grant { ttl_ms, lease_ms } = self.leader.renew(&self.context.consensus, host).await;
         let leader_id = self.context.consensus.leader().map_or(0, |leader| leader.0);
         let applied_index = self.context.consensus.complete_revision();
-        Ok(Response::new(RenewLeaseResponse { ttl_ms, leader_id, applied_index, pool_ms: pool_ms() }))
+        Ok(Response::new(RenewLeaseResponse {
+            ttl_ms,
+            lease_ms,
+            leader_id,
+            applied_index,
+            pool_ms: pool_ms(),
+        }))
     }
 }

@@ -44,7 +44,10 @@ fn effect(state: &PoolState, vm: &Vm, outage: &Range<u64>) -> Option<&'static st
         Some("on a host that has not returned")
     } else if !vm.is_reported_running() || vm.running_since_ms > outage.start {
         (vm.start_cause != StartCause::Operator).then_some("restarted")
-    } else if vm.is_lease_exempt() || state.unfenced.contains(&host) {
+    } else if vm.is_lease_exempt()
+        || state.unfenced.contains(&host)
+        || state.settings.timing.lease_ttl_ms > outage.end.saturating_sub(outage.start)
+    {
         Some("kept running")
     } else {
         Some("paused")

@@ -121,6 +121,9 @@ pub struct PoolChange {
     /// 0 removes the limit.
     #[serde(default, skip_serializing_if = "is_default")]
     pub resync_bytes_per_s: Option<u64>,
+    /// Silence after which a host is declared down.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub recovery_time_ms: Option<u64>,
 }
 
 /// The certificate authority that replaces the current one in a CA rotation.

@@ -45,6 +45,8 @@ pub enum PoolCommand {
     },
     /// Starts a run of automatic balancing if one is needed. Proposed by the leader.
     StartAutomaticBalance,
+    /// Reports that the leases from before the entry at `since` have expired. Proposed by the leader.
+    ShortenRecoveryTime { since: u64 },
 }
 
 /// The settings and first host with which [`PoolCommand::InitPool`] creates a new pool.

@@ -84,6 +84,11 @@ impl HostLease {
         }
     }
 
+    /// Sets the length of a whole lease, which follows the pool's recovery time.
+    pub fn set_length(&mut self, lease_ms: u64) {
+        self.ttl_ns_max = lease_ms.saturating_mul(NS_PER_MS);
+    }
+
     /// Returns the time at which the lease expires, or 0 if none has been granted yet.
     #[must_use]
     pub fn deadline_ns(&self) -> u64 {
@@ -95,7 +100,10 @@ impl HostLease {
     #[must_use]
     pub fn retry_ns(&self, now_ns: u64) -> Option<u64> {
         let used_ns = self.ttl_ns_max.saturating_sub(self.deadline_ns.saturating_sub(now_ns));
-        (used_ns >= MISSED_BEFORE_RETRIES * self.renew_ns).then_some(self.renew_ns / RETRIES_PER_RENEWAL)
+        let missed_ns = MISSED_BEFORE_RETRIES * self.renew_ns;
+        // A short lease has no time to miss a renewal, or the leader's latest contact with its quorum.
+        (used_ns >= missed_ns || self.ttl_ns_max < 2 * missed_ns)
+            .then_some(self.renew_ns / RETRIES_PER_RENEWAL)
     }
 
     /// Forces a lease renewal on the next tick, even if the last one was recent. For callers that schedule renewals

@@ -11,6 +11,7 @@
 //! host has the whole timeout again.
 
 use super::silence::Silences;
+use crate::state::PoolState;
 use crate::{
     command::{Command, HostCommand, PoolCommand},
     state::{HostState, Silence},
@@ -38,6 +39,8 @@ pub struct LeaseTable {
     no_quorum_ms: Option<u64>,
     has_quorum: bool,
     hold: Hold,
+    /// The entry of a pending recovery time, and when this host first saw it.
+    shortening: Option<(u64, u64)>,
 }
 
 /// The leader's local state of the recovery hold.
@@ -116,6 +119,7 @@ impl LeaseTable {
             no_quorum_ms: None,
             has_quorum: true,
             hold: Hold::default(),
+            shortening: None,
         }
     }
 
@@ -153,6 +157,13 @@ impl LeaseTable {
                 _ => Vec::new(),
             },
         }
+    }
+
+    /// Adopts the pool's settings. Must precede each event that is derived from `state`.
+    pub fn observe(&mut self, now_ms: u64, state: &PoolState) {
+        self.timing = state.settings.timing;
+        let known = |since| self.shortening.filter(|(known, _)| *known == since).unwrap_or((since, now_ms));
+        self.shortening = state.pending_recovery_time.map(|pending| known(pending.since));
     }
 
     /// Returns the milliseconds since a host's last renewal.
@@ -271,6 +282,11 @@ impl LeaseTable {
         for host in due {
             self.declared.insert(host);
             commands.push(LeaseCommand::Propose(Command::Host(HostCommand::HostLost { host })));
+        }
+        if let Some((since, _)) =
+            self.shortening.filter(|(_, seen_ms)| now_ms >= since_ms.max(*seen_ms) + self.timing.host_lost_ms)
+        {
+            commands.push(LeaseCommand::Propose(PoolCommand::ShortenRecoveryTime { since }.into()));
         }
         commands.extend(self.returned(now_ms, members));
         commands.extend(self.record_silences(now_ms, since_ms, members));

@@ -28,6 +28,9 @@ use crate::{
 use std::{cmp::Reverse, collections::BTreeSet};
 use types::{HostId, VmId};
 
+/// Number of lease renewals after which a daemon that has not taken its step of a migration counts as stalled.
+const STALL_RENEWALS: u64 = 15;
+
 /// Inputs to the planner that only the leader has, since they are not part of the replicated pool state.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LeaderView {
@@ -145,11 +148,12 @@ impl Draft {
     }
 
     /// Ends migrations whose source daemon makes no progress although its host is alive, for example because its log is
-    /// full. The steps expected of the source take only milliseconds, so the shorter host failure timeout is used
+    /// full. The steps expected of the source take only milliseconds, so a shorter timeout is used
     /// instead of the migration step timeout.
     fn end_stalled_migrations(&mut self) {
         let timing = self.state.settings.timing;
-        let stalled = |since_ms: u64| self.now_ms >= since_ms.saturating_add(timing.host_lost_ms);
+        let stalled =
+            |since_ms: u64| self.now_ms >= since_ms.saturating_add(STALL_RENEWALS * timing.lease_renew_ms);
         let mut ends = Vec::new();
         for migration in self.running_migrations() {
             let id = migration.id;

@@ -142,6 +142,8 @@ pub enum Field {
     BalanceInterval,
     /// Threshold of automatic balancing in percentage points.
     BalanceThreshold,
+    /// Recovery time in milliseconds.
+    RecoveryTime,
 }
 
 impl Field {
@@ -168,6 +170,7 @@ impl Field {
             | Self::ScrubInterval
             | Self::UnclaimedKeep
             | Self::StopTimeout
+            | Self::RecoveryTime
             | Self::SilenceDuration
             | Self::BalanceInterval => types::units::duration::show_ms(value),
             _ => value.to_string(),
@@ -202,6 +205,7 @@ impl Field {
             Self::CpuOvercommit => "cpu-overcommit",
             Self::ScrubInterval => "scrub-interval",
             Self::UnclaimedKeep => "unclaimed-keep",
+            Self::RecoveryTime => "recovery-time",
             Self::SilenceDuration => "duration",
             Self::BalanceInterval => "balance-interval",
             Self::BalanceThreshold => "balance-threshold",

@@ -103,6 +103,7 @@ fn set_pool(setting: PoolSetting, value: u64) -> Command {
         PoolSetting::ScrubRate => change.scrub_bytes_per_s = Some(value),
         PoolSetting::UnclaimedKeep => change.unclaimed_keep_ms = Some(value),
         PoolSetting::ResyncRate => change.resync_bytes_per_s = Some(value),
+        PoolSetting::RecoveryTime => change.recovery_time_ms = Some(value),
         PoolSetting::DiskBalance => change.disk_balance = Some(false),
         PoolSetting::NbdListen => change.nbd_policy = "none".parse().ok(),
         PoolSetting::BalanceInterval => change.balance_interval_ms = Some(value),

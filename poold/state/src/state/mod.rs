@@ -228,6 +228,8 @@ pub struct PoolState {
     /// The objects of each named set of `apply` files. An ID stays until the next change of any set.
     #[serde(default, skip_serializing_if = "crate::form::is_default")]
     pub apply_sets: Table<String, BTreeSet<SetMember>>,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub pending_recovery_time: Option<crate::timing::PendingRecoveryTime>,
 }
 
 crate::declare_thread_safe!(PoolState);

@@ -46,6 +46,7 @@ pub fn holds_of<M: Vcpus + ?Sized>(gate: &SharedGate<M>) -> Option<BTreeSet<Hold
 
 struct Extension {
     deadline: BootTime,
+    lease_ms: u64,
     placement: Placement,
     fencing: Fencing,
 }
@@ -105,10 +106,10 @@ impl Fence {
     }
 
     /// Forwards a lease deadline from the daemon to the fence thread.
-    pub fn extend(&self, deadline: BootTime, placement: Placement, fencing: Fencing) {
+    pub fn extend(&self, deadline: BootTime, lease_ms: u64, placement: Placement, fencing: Fencing) {
         // Ignore the result: the receiving fence thread lives as long as the process, so the send can't fail before
         // exit.
-        let _ = self.extensions.send(Extension { deadline, placement, fencing });
+        let _ = self.extensions.send(Extension { deadline, lease_ms, placement, fencing });
     }
 }
 
@@ -131,7 +132,10 @@ where
                 None => TICK_MAX,
             };
             let event = match inbox.recv_timeout(wait) {
-                Ok(Extension { deadline, placement, fencing }) => {
+                Ok(Extension { deadline, lease_ms, placement, fencing }) => {
+                    if lease_ms > 0 && deadline > boot_time() {
+                        self.guard.set_length(lease_ms);
+                    }
                     let Fencing { revision, is_off } = self.guard.set_fencing(fencing);
                     self.fenced_revision.store(if is_off { 0 } else { revision }, Ordering::SeqCst);
                     LeaseEvent::Extended { deadline, placement }

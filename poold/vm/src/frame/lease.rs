@@ -93,6 +93,8 @@ pub enum LeaseCommand {
 pub struct LeaseGuard {
     state: LeaseState,
     fence_exit_ns: u64,
+    /// Length of a whole lease, if known.
+    length_ms: Option<u64>,
     fencing: Fencing,
 }
 
@@ -100,17 +102,22 @@ impl LeaseGuard {
     /// Creates a lease guard that holds no lease yet. `fence_exit_ns` is the time that the vCPUs get to stop when a
     /// lease expires, in nanoseconds.
     pub fn new(fence_exit_ns: u64) -> Self {
-        Self { state: LeaseState::Unleased, fence_exit_ns, fencing: Fencing::default() }
+        Self { state: LeaseState::Unleased, fence_exit_ns, length_ms: None, fencing: Fencing::default() }
     }
 
     /// Creates a lease guard for a process that needs no lease and so is never fenced.
     pub fn exempt() -> Self {
-        Self { state: LeaseState::Exempt, fence_exit_ns: 0, fencing: Fencing::default() }
+        Self { state: LeaseState::Exempt, fence_exit_ns: 0, length_ms: None, fencing: Fencing::default() }
     }
 
     /// Returns the current lease state.
     pub fn state(&self) -> LeaseState {
         self.state
+    }
+
+    /// Records the length of a whole lease, which limits the time for stopping the vCPUs.
+    pub fn set_length(&mut self, lease_ms: u64) {
+        self.length_ms = Some(lease_ms);
     }
 
     /// Turns fencing off or on, unless a newer order has overtaken this one. Returns the order that applies.
@@ -168,7 +175,8 @@ impl LeaseGuard {
                 None
             }
             LeaseState::Held { deadline } if now >= deadline => {
-                let on_time = deadline.0.saturating_add(self.fence_exit_ns);
+                let share_ns = self.length_ms.map_or(u64::MAX, |ms| ms.saturating_mul(300_000));
+                let on_time = deadline.0.saturating_add(self.fence_exit_ns.min(share_ns));
                 let late = now.0.saturating_add(LATE_GRACE_NS);
                 self.state = LeaseState::Stopping { exit_by: BootTime(on_time.max(late)), deadline };
                 Some(LeaseCommand::HoldVcpus)
@@ -194,6 +202,17 @@ mod tests {
         let command = guard.handle(BootTime(0), extended(deadline, Placement::Unknown));
         assert_eq!(command, Some(LeaseCommand::ReleaseVcpus));
         guard
+    }
+
+    #[test]
+    fn a_short_lease_shortens_the_time_for_stopping_the_vcpus() {
+        for (lease_ms, exit_ns) in [(3_000, 900_000_000), (295_000, 3_000_000_000)] {
+            let (mut guard, deadline) = (LeaseGuard::new(3_000_000_000), BootTime(1));
+            guard.set_length(lease_ms);
+            guard.handle(BootTime(0), LeaseEvent::Extended { deadline, placement: Placement::Unknown });
+            guard.handle(deadline, LeaseEvent::Tick);
+            assert_eq!(guard.next_wakeup(), Some(BootTime(1 + exit_ns)));
+        }
     }
 
     #[test]

@@ -134,6 +134,7 @@ pub trait Run: Workload {
         }
         known.fence.extend(
             deadline,
+            request.lease_ms,
             placement,
             Fencing { revision: request.revision, is_off: request.unfenced },
         );

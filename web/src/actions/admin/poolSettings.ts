@@ -19,6 +19,7 @@ export interface Draft {
   scrubRate: string;
   /** A rate, or `unlimited`. */
   resyncRate: string;
+  recoveryTime: string;
   /** `on` or `off`. */
   diskBalance: string;
   /** Retention of lost-found data: a duration, or `never`. */
@@ -50,6 +51,7 @@ export const draftOf = (pool: Pool): Draft => ({
   diskBalance: pool.diskBalance ? "on" : "off",
   unclaimedKeep: timeText(pool.unclaimedKeepMs),
   nbdListen: pool.nbdListen,
+  recoveryTime: span(pool.recoveryTimeMs),
   balanceInterval: timeText(pool.balanceIntervalMs),
   balanceThreshold: String(pool.balanceThresholdPercent),
 });
@@ -70,6 +72,8 @@ export function fieldErrorsOf(changes: Partial<Draft>): Partial<Draft> {
   if (unclaimedKeep !== undefined && timeOf(unclaimedKeep) === undefined) fieldErrors.unclaimedKeep = time;
   if (changes.resyncRate !== undefined && limitOf(changes.resyncRate) === undefined)
     fieldErrors.resyncRate = "Enter a rate, such as 200 MiB/s, or “unlimited”";
+  if (changes.recoveryTime !== undefined && !parseSpan(changes.recoveryTime))
+    fieldErrors.recoveryTime = "Enter a duration from 5s to 5m";
   if (changes.nbdListen?.trim() === "")
     fieldErrors.nbdListen = "Enter “any”, “none”, or a directory, a port range or both";
   const { balanceInterval, balanceThreshold } = changes;
@@ -92,6 +96,7 @@ export async function set(changes: Partial<Draft>, meta: Meta): Promise<ActionRe
     ...(cpuProfile !== undefined && { cpuProfile }),
     ...(scrubInterval !== undefined && { scrubIntervalMs: BigInt(timeOf(scrubInterval) ?? 0) }),
     ...(scrubRate !== undefined && { scrubBytesPerS: parseRate(scrubRate) ?? 0n }),
+    ...(changes.recoveryTime !== undefined && { recoveryTimeMs: BigInt(timeOf(changes.recoveryTime) ?? 0) }),
     ...(changes.resyncRate !== undefined && { resyncBytesPerS: limitOf(changes.resyncRate) ?? 0n }),
     ...(changes.diskBalance !== undefined && { diskBalance: changes.diskBalance === "on" }),
     ...(unclaimedKeep !== undefined && { unclaimedKeepMs: BigInt(timeOf(unclaimedKeep) ?? 0) }),
@@ -109,6 +114,7 @@ const KEYS: Record<keyof Draft, string> = {
   scrubInterval: "scrub-interval",
   scrubRate: "scrub-rate",
   resyncRate: "resync-rate",
+  recoveryTime: "recovery-time",
   diskBalance: "disk-balance",
   unclaimedKeep: "unclaimed-keep",
   nbdListen: "nbd-listen",
@@ -124,7 +130,7 @@ export function commandOf(changes: Partial<Draft>): string[] {
 function word(key: keyof Draft, value: string): string {
   if (key === "resyncRate" && limitOf(value) === 0n) return UNLIMITED;
   if (key === "scrubRate" || key === "resyncRate") return mib(parseRate(value) ?? 0n);
-  if (key === "scrubInterval" || key === "unclaimedKeep" || key === "balanceInterval")
+  if (["scrubInterval", "unclaimedKeep", "balanceInterval", "recoveryTime"].includes(key))
     return timeText(timeOf(value) ?? 0);
   return value;
 }

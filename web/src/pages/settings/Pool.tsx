@@ -100,6 +100,11 @@ function EditDialog({ pool, onClose }: { pool: PoolRow; onClose: () => void }) {
             />
           </div>
           <TextField
+            label="Recovery time"
+            hint="Silence after which the VMs of a host restart elsewhere, from 5s to 5m."
+            {...field("recoveryTime")}
+          />
+          <TextField
             label="Lost-found retention"
             hint="How long data that belongs to no volume is kept. For example, 28d, or “never” to disable deletion."
             {...field("unclaimedKeep")}

@@ -21,6 +21,7 @@ impl Change<'_> {
             PoolCommand::HaResume => self.ha_resume(),
             PoolCommand::HaDisarm => self.ha_disarm(),
             PoolCommand::HaArm => self.ha_arm(),
+            PoolCommand::ShortenRecoveryTime { since } => self.shorten_recovery_time(*since),
             PoolCommand::StartBalance => self.start_balance(),
             PoolCommand::StartAutomaticBalance => self.start_automatic_balance(),
             PoolCommand::FinishTask { task } => self.finish_task(*task),
@@ -70,6 +71,7 @@ pub(crate) fn pool_feature(command: &PoolCommand) -> Feature {
     match command {
         PoolCommand::FailTask { .. } => Feature::NamedObstacles,
         PoolCommand::StartAutomaticBalance => Feature::AutomaticBalance,
+        PoolCommand::ShortenRecoveryTime { .. } => Feature::RecoveryTime,
         _ => Feature::Base,
     }
 }

@@ -197,6 +197,7 @@ impl Change<'_> {
             descriptions.push(format!("disk-balance is {}", if is_on { "on" } else { "off" }));
         }
         descriptions.extend(self.set_balancing(change)?);
+        descriptions.extend(change.recovery_time_ms.map(|ms| self.set_recovery_time(ms)).transpose()?);
         self.pool_event(format!("{}, by {}", descriptions.join(", "), self.principal));
         Ok(Outcome::Done)
     }

@@ -7,6 +7,7 @@ mod grants;
 pub(super) mod notifications;
 mod oidc;
 mod pool;
+mod recovery_time;
 mod sessions;
 mod ssh_keys;
 #[cfg(test)]
