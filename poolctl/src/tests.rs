@@ -110,6 +110,7 @@ fn host_and_token() {
         certificate_ends_ms: 8,
         volatile_disks: vec!["h2".into()],
         qemu: None,
+        unmanaged: false,
     };
     assert_eq!(
         shape(&VersionView::from(host.clone())),
@@ -125,7 +126,8 @@ fn host_and_token() {
             "disks": ["h2", "h2:/mnt/ssd2"], "storage_address": "10.1.0.2:7443", "migration_address": "10.2.0.2",
             "migration_ports": "50000-50099", "witness": true, "since_ms": 0, "cpu_permille": 125,
             "memory_used_bytes": 2048, "web_url": "https://10.0.0.2:7443", "web_fingerprint": "ab12",
-            "joined_ms": 6, "certificate_ends_ms": 8, "volatile_disks": ["h2"], "qemu": null})
+            "joined_ms": 6, "certificate_ends_ms": 8, "volatile_disks": ["h2"], "qemu": null,
+            "unmanaged": false})
     );
     let disk = v1::Disk {
         id: 45,

@@ -202,6 +202,11 @@ pub trait Authority: Send + Sync + 'static {
     fn resync_terms(&self, _: VolumeId) -> ResyncTerms {
         ResyncTerms::default()
     }
+
+    /// Asks the pool for a lease on behalf of an attached owner, which is the VM process of epoch `_process`.
+    fn renew_lease(&self, _: VolumeId, _: Epoch, _process: Epoch) -> BoxFuture<'_, Option<LeaseGrant>> {
+        Box::pin(async { None })
+    }
 }
 
 /// The urgency and the rate limit of a resync.
@@ -279,4 +284,13 @@ pub struct Lineage {
 pub struct Bookmark {
     pub cursor: types::BlockIndex,
     pub upto: Tail,
+}
+
+/// The pool's permission for an owner's VM to run without its daemon.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LeaseGrant {
+    /// The granted time, counted from when the owner asked.
+    pub ttl_ms: u64,
+    /// Length of a whole lease.
+    pub lease_ms: u64,
 }

@@ -3,6 +3,7 @@
 //! Each stream serves the owner of one volume. A request with an id gets exactly one answer; writes and flushes are
 //! acknowledged by watermarks. An unknown or malformed frame closes the connection.
 
+use crate::LeaseGrant;
 use crate::hashed::Checksums;
 use crate::types::{
     AttachRefused, Bookmark, Lineage, ProposalError, Tail, View, VolumeOp, VolumeProposal, VolumeView,
@@ -26,6 +27,9 @@ pub const VERSION_6_OFFER: RequestId = RequestId(u64::MAX);
 
 /// Like [`VERSION_6_OFFER`], which it follows.
 pub const VERSION_7_OFFER: RequestId = RequestId(u64::MAX - 1);
+
+/// Request id of all answers to [`Request::RenewLease`].
+pub const LEASE_RENEWAL: RequestId = RequestId(u64::MAX - 2);
 
 /// Cause of [`Answer::Failed`] when the replica's release or the pool's feature level does not allow a request.
 pub const NEEDS_UPGRADE: &str = "damaged blocks can be copied only at feature level 6";
@@ -170,6 +174,8 @@ pub enum Request {
     SetBookmark { id: RequestId, bookmark: Bookmark, written: Sequence },
     /// Continues an interrupted resync: invalidates only the blocks written after `upto`. Since version 7.
     Resume { id: RequestId, upto: Tail },
+    /// Asks the replica's host to renew the lease of the owner's VM. Only a grant is answered. Since version 7.
+    RenewLease { process: Epoch, sent_ns: u64 },
 }
 
 impl Request {
@@ -178,6 +184,7 @@ impl Request {
     pub fn needs_version(&self) -> Option<(u32, RequestId)> {
         match self {
             Self::Inspect { id, .. } | Self::CopyDamaged { id, .. } => Some((6, *id)),
+            Self::RenewLease { .. } => Some((7, LEASE_RENEWAL)),
             Self::GetBookmark { id } | Self::SetBookmark { id, .. } | Self::Resume { id, .. } => {
                 Some((7, *id))
             }
@@ -189,7 +196,11 @@ impl Request {
     #[must_use]
     pub fn with_id(mut self, new: RequestId) -> Self {
         match &mut self {
-            Self::Hello { .. } | Self::Write { .. } | Self::Op { .. } | Self::Flush => {}
+            Self::Hello { .. }
+            | Self::Write { .. }
+            | Self::Op { .. }
+            | Self::RenewLease { .. }
+            | Self::Flush => {}
             Self::Attach { id, .. }
             | Self::Read { id, .. }
             | Self::Fetch { id, .. }
@@ -279,6 +290,8 @@ pub enum Answer {
     Inspected { version: WireVersion, checksum: Option<u64> },
     /// Reply to `GetBookmark`.
     Bookmark(Option<Bookmark>),
+    /// Reply to the `RenewLease` with this `sent_ns`.
+    Lease { sent_ns: u64, grant: LeaseGrant },
 }
 
 impl Answer {

@@ -92,11 +92,13 @@ const DUTIES: Partial<Record<HostDuty, string>> = {
 
 /** The state as the console shows it. The API calls a host that is down `lost`. */
 export function hostState(host: Host): string {
+  if (host.unmanaged) return "unmanaged";
   if (host.state !== "lost") return host.state;
   return isOffForMaintenance(host) ? "maintenance" : "down";
 }
 
 export function hostSentence(host: Host): string {
+  if (host.unmanaged) return "Unmanaged: the daemon is not responding, but VMs still run.";
   if (isOffForMaintenance(host)) return "Powered off for maintenance.";
   if (host.state === "lost") return "Down: the host is not responding.";
   if (host.state === "joining") return "Joining the pool.";

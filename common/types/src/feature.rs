@@ -164,6 +164,8 @@ pub enum Feature {
     PartialDeliveries,
     /// The time after which a silent host is declared down is a setting.
     RecoveryTime,
+    /// A VM process whose daemon is away renews a lease of its own through its replicas.
+    GuestLeases,
 }
 
 impl Feature {
@@ -244,7 +246,8 @@ impl Feature {
             | Self::ScrubCursors
             | Self::FlushedBoots
             | Self::PartialDeliveries
-            | Self::RecoveryTime => 7,
+            | Self::RecoveryTime
+            | Self::GuestLeases => 7,
         }
     }
 }

@@ -93,6 +93,7 @@ const MANUAL: &[&str] = &[
     "host uncordon h1",
     "host drain h1",
     "host ok-to-stop h1 h2",
+    "ha recover h2",
     "host drain h1 --async",
     "host restore h1",
     "host confirm-dead h1",

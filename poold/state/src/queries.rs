@@ -121,7 +121,8 @@ impl PoolState {
                 None => VmState::Stopped,
             };
         };
-        let lost = self.hosts.get(&placement).is_none_or(|host| host.state != HostState::Up);
+        let lost = self.hosts.get(&placement).is_none_or(|host| host.state != HostState::Up)
+            && self.guest_lease(vm).is_none_or(|lease| lease.is_revoked);
         match (vm.desired, vm.ha()) {
             (Desired::Stopped, _) => VmState::Stopping,
             (_, HaPolicy::Restart) if lost => VmState::Recovering,

@@ -13,6 +13,10 @@ use crate::frames::{FRAMES_MAX, Frame};
 use crate::hashed::HashedBlocks;
 use crate::types::{Tail, View, VolumeOp};
 use crate::wire::Request;
+use crate::{
+    LeaseGrant,
+    wire::{self, Response},
+};
 use bytes::Bytes;
 use std::collections::HashMap;
 use std::ops::ControlFlow;
@@ -21,6 +25,7 @@ use std::sync::atomic::AtomicU64;
 use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot, watch};
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{Instant, MissedTickBehavior};
+use types::Epoch;
 use types::{BlockIndex, Sequence, StoreId};
 
 /// Capacity of the link event queue; allows several events per connection.
@@ -28,6 +33,8 @@ const EVENTS_MAX: usize = 256;
 
 type Answer<T, E> = oneshot::Sender<Result<T, E>>;
 
+/// Takes a granted lease, with the time at which it was requested.
+pub type OnLease = Box<dyn Fn(u64, LeaseGrant) + Send + Sync>;
 type ResyncSender = watch::Sender<(Vec<ResyncStatus>, VolumeFaults)>;
 
 /// A request from a volume handle to the task that runs the volume's owner. A `permit` counts the request against the
@@ -79,6 +86,11 @@ pub enum Message {
         answer: Answer<Continuation, VolumeError>,
     },
     Resume,
+    RenewLease {
+        process: Epoch,
+        sent_ns: u64,
+        granted: OnLease,
+    },
     Unreadable {
         answer: Answer<Vec<BlockIndex>, VolumeError>,
     },
@@ -142,6 +154,7 @@ pub struct VolumeTask {
     pending: HashMap<CommandId, PendingCommand>,
     next_command: u64,
     opened: Instant,
+    on_lease: Option<OnLease>,
 }
 
 impl VolumeTask {
@@ -167,6 +180,7 @@ impl VolumeTask {
             pending: HashMap::new(),
             next_command: 0,
             opened: Instant::now(),
+            on_lease: None,
         }
     }
 
@@ -211,6 +225,13 @@ impl VolumeTask {
                 let _ = answer.send(Ok(self.owner.unreadable_blocks()));
                 continue;
             }
+            if let Message::RenewLease { process, sent_ns, granted } = message {
+                self.on_lease = Some(granted);
+                for (_, frames) in self.routes.values().filter_map(|route| route.connection.as_ref()) {
+                    frames.send(Request::RenewLease { process, sent_ns }, Bytes::new());
+                }
+                continue;
+            }
             commands.push(self.message(message));
         }
         self.apply_all(commands);
@@ -238,7 +259,9 @@ impl VolumeTask {
             Message::HandOver { answer } => (Command::HandOver, Waiter::HandOver(answer), None),
             Message::Update { config } => return self.input(Command::Update { config }, None),
             Message::Resume => return self.input(Command::Resume, None),
-            Message::Close { .. } | Message::Unreadable { .. } => unreachable!("the caller handles these"),
+            Message::Close { .. } | Message::Unreadable { .. } | Message::RenewLease { .. } => {
+                unreachable!("the caller handles these")
+            }
         };
         self.input(command, Some(PendingCommand { waiter, _permit: permit }))
     }
@@ -270,6 +293,14 @@ impl VolumeTask {
                 self.apply(Input::Disconnected { store, generation });
             }
             LinkEventKind::Frames(frames) => {
+                for frame in &frames {
+                    if let Response::Answer { answer: wire::Answer::Lease { sent_ns, grant }, .. } =
+                        frame.header
+                        && let Some(granted) = &self.on_lease
+                    {
+                        granted(sent_ns, grant);
+                    }
+                }
                 let received = frames.into_iter().map(|Frame { header: response, data }| Input::Received {
                     store,
                     generation,

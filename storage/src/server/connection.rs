@@ -6,6 +6,7 @@ use crate::frames::{FRAMES_MAX, Frame, FrameReader, FrameWriter, WriteChunks};
 use crate::incoming::Incoming;
 use crate::replica::{Attached, OpKind, ReadMode, Watermark};
 use crate::types::AttachRefused;
+use crate::wire::LEASE_RENEWAL;
 use crate::wire::{Answer, Request, RequestId, Response, VERSION_6_OFFER, VERSION_7_OFFER, WIRE_VERSION};
 use bytes::Bytes;
 use std::io;
@@ -131,6 +132,9 @@ impl Connection {
                         }
                         send(answers, Response::Answer { id, answer }, Bytes::new()).await?;
                     }
+                    (Request::RenewLease { process, sent_ns }, _) => {
+                        self.renew_lease(process, sent_ns, answers)
+                    }
                     (request, Some(owner)) => {
                         let owner = if owner.fits_known_size(&request) {
                             owner
@@ -145,6 +149,22 @@ impl Connection {
             }
             self.submit(&mut stream).await;
         }
+    }
+
+    /// Forwards the renewal of an attached owner without delaying its writes.
+    fn renew_lease(&self, process: Epoch, sent_ns: u64, answers: &mpsc::Sender<Outgoing>) {
+        let permit = self.concurrent_permits.clone().try_acquire_owned().ok();
+        let Some((Owner { volume, session, .. }, permit)) = self.owner.zip(permit) else { return };
+        let (authority, answers) = (self.shared.authority.clone(), answers.clone());
+        self.shared.spawn(self.end.clone(), async move {
+            if let Some(grant) = authority.renew_lease(volume, session.epoch, process).await {
+                let response =
+                    Response::Answer { id: LEASE_RENEWAL, answer: Answer::Lease { sent_ns, grant } };
+                // The owner may have disconnected.
+                let _ = send(&answers, response, Bytes::new()).await;
+            }
+            drop(permit);
+        });
     }
 
     /// Submits the ordered operations that this connection has collected in `stream` to the store, as one batch.

@@ -90,7 +90,9 @@ impl Owner {
     /// Fails if the request violates the protocol.
     pub fn plan(&self, request: Request, data: Bytes) -> Result<Work, ProtocolError> {
         Ok(match request {
-            Request::Hello { .. } | Request::Attach { .. } => return Err(ProtocolError::Twice),
+            Request::Hello { .. } | Request::Attach { .. } | Request::RenewLease { .. } => {
+                return Err(ProtocolError::Twice);
+            }
             Request::Write { sequence, first, count, checksums } => {
                 let content = self.check_content(first, count, checksums, data)?;
                 let tail = Tail { epoch: self.session.epoch, sequence };

@@ -446,6 +446,7 @@ impl Object for v1::Host {
         vec![
             self.name.clone(),
             match (self.state.as_str(), self.duty.as_str()) {
+                _ if self.unmanaged => "unmanaged".to_owned(),
                 ("lost", "maintenance") => "off (maintenance)".to_owned(),
                 (state, _) => state.to_owned(),
             },

@@ -13,7 +13,12 @@ use proto::v1::{
     HaArmRequest, HaPlanRequest, HaPlanResponse, HaResumeRequest, Pool,
     pool_service_client::PoolServiceClient,
 };
+use proto::v1::{
+    HostChangeRequest, HostRef, ListVmsRequest, Vm, host_service_client::HostServiceClient,
+    vm_service_client::VmServiceClient,
+};
 use serde::Serialize;
+use std::time::{Duration, Instant};
 
 /// `poolctl ha …`
 #[derive(Debug, Subcommand)]
@@ -27,6 +32,15 @@ pub enum HaCommand {
     Disarm,
     /// Enable automatic recovery again
     Arm,
+    /// Restart the VMs of an unmanaged host on other hosts
+    ///
+    /// VMs keep running while the daemon of their host is stopped or hangs. This command powers them off and waits until
+    /// they run elsewhere, which takes the pool's recovery time. It changes nothing unless all of them fit.
+    Recover {
+        /// Full name or ID of the host
+        #[arg(value_parser = reference::name)]
+        host: String,
+    },
     /// Show which VMs could not restart if hosts failed
     Plan {
         /// Number of hosts that fail at the same time
@@ -42,6 +56,7 @@ pub enum HaCommand {
 pub async fn run(command: HaCommand, session: &mut Session) -> Result<(), Failure> {
     let (pool, sentence) = match command {
         HaCommand::Plan { fail } => return ha_plan(fail, session).await,
+        HaCommand::Recover { host } => return recover(host, session).await,
         HaCommand::Resume => {
             let request = HaResumeRequest { meta: new_meta() };
             let pool = call!(session.client, PoolServiceClient, ha_resume, request).await?;
@@ -59,6 +74,36 @@ fn outcome(pool: &Pool) -> Option<&'static str> {
         (true, _) => Some("recovery is disabled until `poolctl ha arm`"),
         (false, true) => Some("recovery is enabled, but on hold until `poolctl ha resume`"),
         (false, false) => None,
+    }
+}
+
+async fn recover(host: String, session: &mut Session) -> Result<(), Failure> {
+    /// The longest recovery time, and the time to start the VMs.
+    const TIMEOUT: Duration = Duration::from_secs(600);
+    let request = HostChangeRequest { meta: new_meta(), host, partial: false };
+    let host = call!(session.client, HostServiceClient, recover_vms, request).await?;
+    let began = Instant::now();
+    loop {
+        let mut vms = call!(session.client, VmServiceClient, list, ListVmsRequest::default()).await?.vms;
+        vms.retain(|vm| host.vms.contains(&vm.name));
+        let in_state = |states: &[&str]| vms.iter().find(|vm| states.contains(&vm.state.as_str()));
+        let is_over = in_state(&["recovering", "starting"]).is_none();
+        let Some(Vm { name, state, .. }) = in_state(&["recovering", "starting", "failed"]) else {
+            let host = call!(session.client, HostServiceClient, show, HostRef { r#ref: host.name }).await?;
+            return session
+                .output
+                .changed(&host, &format!("the VMs of host {} are managed again", host.name));
+        };
+        if is_over || began.elapsed() > TIMEOUT {
+            let failure = Failure::new(
+                Exit::Failed,
+                "VM_NOT_RECOVERED",
+                format!("vm {name}"),
+                format!("its state is {state}"),
+            );
+            return Err(failure.with_remedy(format!("poolctl vm explain {name}")));
+        }
+        tokio::time::sleep(Duration::from_millis(500)).await;
     }
 }
 

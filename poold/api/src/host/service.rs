@@ -460,6 +460,13 @@ impl HostService for HostApi {
         self.change_maintenance(request, |host| Command::Host(HostCommand::UncordonHost { host })).await
     }
 
+    async fn recover_vms(
+        &self,
+        request: Request<v1::HostChangeRequest>,
+    ) -> Result<Response<v1::Host>, Status> {
+        self.change_maintenance(request, |host| HostCommand::RecoverGuests { host }.into()).await
+    }
+
     async fn confirm_dead(
         &self,
         request: Request<v1::HostChangeRequest>,

@@ -67,6 +67,7 @@ impl HostViews {
             huge_memory_reserved_bytes: reserved.huge_memory.0,
             problem: problem(state, host),
             witness: host.is_witness(),
+            unmanaged: state.unmanaged_vms(host.id).next().is_some(),
             disks: state.stores_of(host.id).map(|store| store.name()).collect(),
             storage_address: host.storage_address().to_owned(),
             migration_address: migration_address(host),

@@ -37,6 +37,9 @@ pub fn check(state: &PoolState, vm: &str, meta: Option<&RequestMeta>) -> Result<
 
 fn refusal(state: &PoolState, vm: &Vm) -> Option<Status> {
     let host = state.hosts.get(&vm.placement?).filter(|host| host.state == HostState::Lost)?;
+    if state.guest_lease(vm).is_some() {
+        return None;
+    }
     let name = &vm.name;
     Some(match vm.ha() {
         HaPolicy::None => rejected(&Rejection::MayStillRun { vm: name.clone(), host: host.name.clone() }),

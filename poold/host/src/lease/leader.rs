@@ -4,6 +4,7 @@
 //! to a renewal.
 
 use super::clocks::Clocks;
+use pool_state::lease::GuestRenewal;
 use pool_state::{
     Command, PoolState,
     command::HostCommand,
@@ -71,8 +72,14 @@ pub struct Grant {
     pub lease_ms: u64,
 }
 
+#[derive(Clone, Copy)]
+enum Holder {
+    Host(HostId),
+    Guest(GuestRenewal),
+}
+
 struct Renewal {
-    host: HostId,
+    holder: Holder,
     answer: oneshot::Sender<Grant>,
 }
 
@@ -112,9 +119,17 @@ impl LeaderHandle {
     pub async fn renew(&self, consensus: &Consensus, host: HostId) -> Grant {
         consensus.note_renewal(host);
         consensus.await_heartbeat().await;
+        self.ask(Holder::Host(host)).await
+    }
+
+    pub(super) async fn renew_guest(&self, renewal: GuestRenewal) -> Grant {
+        self.ask(Holder::Guest(renewal)).await
+    }
+
+    async fn ask(&self, holder: Holder) -> Grant {
         let (answer, answered) = oneshot::channel();
         // Refuse the lease if the leader task has ended.
-        if self.renewals.send(Renewal { host, answer }).await.is_err() {
+        if self.renewals.send(Renewal { holder, answer }).await.is_err() {
             return Grant::default();
         }
         answered.await.unwrap_or_default()
@@ -180,12 +195,15 @@ async fn table_task(context: &NodeContext, mut queue: LeaderQueue, decisions: mp
             leads = now_leads;
             tracing::info!(term = leads, "leadership changed");
             let event = if leads.is_some() { LeaseEvent::BecameLeader } else { LeaseEvent::LostLeadership };
-            decide(&mut table, event, leads, &context.consensus, &decisions);
+            decide(table.handle(now_ms(), event), leads, &context.consensus, &decisions);
             table.handle(now_ms(), LeaseEvent::DownBeforeHold(state.down_before_hold()));
         }
         match renewal {
             Some(renewal) => {
-                let ttl_ms = answer(context, &mut table, &state, renewal.host, leads, &decisions);
+                let ttl_ms = answer(context, &mut table, &state, renewal.holder, leads, &decisions);
+                if ttl_ms == 0 {
+                    due = due.min(Instant::now() + tick);
+                }
                 // The send fails only if the host's lease renewal request has timed out. The host then retries.
                 let _ = renewal.answer.send(Grant { ttl_ms, lease_ms: state.settings.timing.lease_ttl_ms });
             }
@@ -193,11 +211,12 @@ async fn table_task(context: &NodeContext, mut queue: LeaderQueue, decisions: mp
                 let age_ms = context.consensus.quorum_ack_age().map_or(u64::MAX, milliseconds);
                 let since_outage_ms = context.consensus.since_outage().map(milliseconds);
                 table.handle(now_ms(), LeaseEvent::Quorum { age_ms, since_outage_ms });
+                decide(table.tick_guests(now_ms(), &state), leads, &context.consensus, &decisions);
                 let members: Vec<_> = state.members().map(|host| (host.id, host.state)).collect();
                 let recovery_on_hold = state.settings.ha_braked;
                 let calm = Duration::from_millis(table.tick_delay_ms(now_ms(), &members, recovery_on_hold));
                 let event = LeaseEvent::Tick { members, recovery_on_hold };
-                decide(&mut table, event, leads, &context.consensus, &decisions);
+                decide(table.handle(now_ms(), event), leads, &context.consensus, &decisions);
                 due = if calm < renewal_interval {
                     Instant::now() + calm.max(tick)
                 } else {
@@ -231,36 +250,39 @@ async fn next_tick(due: Instant, consensus: &Consensus, leads: Option<u64>) {
     }
 }
 
-/// Handles a host's lease renewal and returns the granted duration in milliseconds. Returns 0 if this host is not the
+/// Handles a lease renewal and returns the granted duration in milliseconds. Returns 0 if this host is not the
 /// leader or may have been replaced as leader.
 fn answer(
     context: &NodeContext,
     table: &mut LeaseTable,
     state: &PoolState,
-    host: HostId,
+    holder: Holder,
     leads: Option<u64>,
     decisions: &mpsc::Sender<Decision>,
 ) -> u64 {
     let Some(quorum_age) = context.consensus.quorum_ack_age() else { return 0 };
     let quorum_age_ms = milliseconds(quorum_age);
+    let host = match holder {
+        Holder::Host(host) => host,
+        Holder::Guest(renewal) => return table.renew_guest(now_ms(), state, renewal, quorum_age_ms),
+    };
     let state = state.hosts.get(&host).map(|host| host.state);
     let event = LeaseEvent::Renewal { host, state, quorum_age_ms };
-    decide(table, event, leads, &context.consensus, decisions)
+    decide(table.handle(now_ms(), event), leads, &context.consensus, decisions)
         .into_iter()
         .find_map(|(answered, ttl_ms)| (answered == host).then_some(ttl_ms))
         .unwrap_or(0)
 }
 
-/// Feeds an event to the lease table, queues the resulting proposals and returns the granted lease times.
+/// Queues the lease table's proposals, and returns the granted lease times.
 fn decide(
-    table: &mut LeaseTable,
-    event: LeaseEvent,
+    commands: Vec<LeaseCommand>,
     leads: Option<u64>,
     consensus: &Consensus,
     decisions: &mpsc::Sender<Decision>,
 ) -> Vec<(HostId, u64)> {
     let mut answers = Vec::new();
-    for command in table.handle(now_ms(), event) {
+    for command in commands {
         match command {
             LeaseCommand::Answer { host, ttl_ms } => answers.push((host, ttl_ms)),
             LeaseCommand::Propose(command) => {

@@ -2,9 +2,11 @@
 
 use super::LeaderHandle;
 use super::leader::Grant;
+use pool_state::lease::GuestRenewal;
 use poold_core::auth::require_host;
 use poold_core::clock::pool_ms;
 use poold_core::context::NodeContext;
+use proto::{Epoch, VolumeId, v1::RenewGuestRequest};
 use proto::{
     HostId,
     v1::{RenewLeaseRequest, RenewLeaseResponse, lease_service_server::LeaseService},
@@ -46,5 +48,20 @@ impl LeaseService for LeaseApi {
             applied_index,
             pool_ms: pool_ms(),
         }))
+    }
+
+    async fn renew_guest(
+        &self,
+        request: Request<RenewGuestRequest>,
+    ) -> Result<Response<RenewLeaseResponse>, Status> {
+        require_host(&request)?;
+        let RenewGuestRequest { volume_id, volume_epoch, process_epoch } = request.into_inner();
+        let renewal = GuestRenewal {
+            volume: VolumeId(volume_id),
+            volume_epoch: Epoch(volume_epoch),
+            process_epoch: Epoch(process_epoch),
+        };
+        let Grant { ttl_ms, lease_ms } = self.leader.renew_guest(renewal).await;
+        Ok(Response::new(RenewLeaseResponse { ttl_ms, lease_ms, ..Default::default() }))
     }
 }

@@ -6,9 +6,11 @@ use pool_state::PoolState;
 use poold_core::consensus::{ProposeError, ProposeMeta, ReadError};
 use poold_core::context::NodeContext;
 use poold_core::sync::lock;
+use proto::v1::RenewGuestRequest;
 use proto::{Epoch, StoreId, VolumeId};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
+use storage::LeaseGrant;
 use storage::{
     AttachRefused, Attachment, Authority, BoxFuture, ProposalError, ResyncTerms, VolumeProposal, VolumeView,
 };
@@ -17,6 +19,9 @@ use tokio::runtime::Handle;
 
 /// Time after the last sign of an outage in which owners reconnect to the replicas that have returned.
 const RECONNECT_GRACE: Duration = Duration::from_secs(5);
+
+/// Timeout for the leader's answer to a guest's renewal. The process asks again meanwhile.
+const RENEW_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Implements a replica server's [`Authority`] on top of the replicated pool state.
 #[derive(Clone)]
@@ -118,6 +123,27 @@ impl PoolAuthority {
 impl Authority for PoolAuthority {
     fn attachment(&self, volume: VolumeId, epoch: Epoch) -> BoxFuture<'_, Result<Attachment, AttachRefused>> {
         Box::pin(self.attach(volume, epoch))
+    }
+
+    fn renew_lease(
+        &self,
+        volume: VolumeId,
+        epoch: Epoch,
+        process: Epoch,
+    ) -> BoxFuture<'_, Option<LeaseGrant>> {
+        let request =
+            RenewGuestRequest { volume_id: volume.0, volume_epoch: epoch.0, process_epoch: process.0 };
+        let consensus = self.context.consensus.clone();
+        let renewed = self.runtime.spawn(async move {
+            let mut client = consensus.clients().lease(consensus.leader()?).ok()?;
+            let answer = tokio::time::timeout(RENEW_TIMEOUT, client.renew_guest(request))
+                .await
+                .ok()?
+                .ok()?
+                .into_inner();
+            (answer.ttl_ms > 0).then_some(LeaseGrant { ttl_ms: answer.ttl_ms, lease_ms: answer.lease_ms })
+        });
+        Box::pin(async { renewed.await.ok()? })
     }
 
     fn resync_terms(&self, volume: VolumeId) -> ResyncTerms {

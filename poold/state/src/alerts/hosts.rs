@@ -36,7 +36,7 @@ pub(super) fn of_lost_host(state: &PoolState, host: &Host, now_ms: u64) -> Optio
     for (policy, label) in
         [(HaPolicy::None, "not restarted, since automatic restart is disabled"), (HaPolicy::Restart, waiting)]
     {
-        let vms = state.vms_on(host.id).filter(|vm| vm.ha() == policy);
+        let vms = state.vms_on(host.id).filter(|vm| vm.ha() == policy && state.guest_lease(vm).is_none());
         let names: Vec<&str> = vms.map(|vm| vm.name.as_str()).collect();
         if !names.is_empty() {
             message = format!("{message}; {label}: {}", listed(&names));
@@ -62,6 +62,13 @@ pub(super) fn of_impairments(state: &PoolState) -> impl Iterator<Item = Conditio
         };
         Condition::new(kind, host, format!("host {}", state.host_name(*host)), impairment.problem())
     })
+}
+
+pub(super) fn of_unmanaged(state: &PoolState, host: &Host) -> Option<Condition> {
+    let names: Vec<&str> = state.unmanaged_vms(host.id).map(|vm| vm.name.as_str()).collect();
+    let message = format!("its daemon does not respond; still running: {}", listed(&names));
+    (!names.is_empty())
+        .then(|| Condition::new(AlertKind::HostUnmanaged, host.id, format!("host {}", host.name), message))
 }
 
 #[cfg(test)]

@@ -40,7 +40,7 @@ pub fn notice(state: &PoolState, outage: &Range<u64>, now_ms: u64) -> Option<Com
 
 fn effect(state: &PoolState, vm: &Vm, outage: &Range<u64>) -> Option<&'static str> {
     let host = vm.placement.filter(|_| vm.desired == Desired::Running)?;
-    if !state.is_responsive(host) {
+    if !state.is_responsive(host) && state.guest_lease(vm).is_none() {
         Some("on a host that has not returned")
     } else if !vm.is_reported_running() || vm.running_since_ms > outage.start {
         (vm.start_cause != StartCause::Operator).then_some("restarted")

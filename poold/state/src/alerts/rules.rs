@@ -50,7 +50,7 @@ const fn rule(
 use Severity::{Critical, Warning};
 
 /// All alert rules, in the order of the [`AlertKind`] variants.
-pub const RULES: [Rule; 29] = [
+pub const RULES: [Rule; 30] = [
     rule(
         AlertKind::NoQuorum,
         "no-quorum",
@@ -253,6 +253,13 @@ pub const RULES: [Rule; 29] = [
         (Critical, 0),
         "the pool had no quorum for 10 s or more; sent once afterwards, with the guests that paused or restarted",
         "check these guests, and find the cause in `poolctl event list` and the hosts' logs",
+    ),
+    rule(
+        AlertKind::HostUnmanaged,
+        "host-unmanaged",
+        (Critical, 10),
+        "a host's daemon does not respond, but its VMs still run",
+        "start poold there, or restart its VMs elsewhere with `poolctl ha recover NAME`",
     ),
 ];
 

@@ -93,6 +93,7 @@ fn simulate_failure(state: &PoolState, voters: &[HostId], hosts: Vec<HostId>) ->
     draft.settings.ha_braked = false;
     draft.settings.ha_disarmed = false;
     draft.unfenced = crate::state::Table::default();
+    draft.guest_leases = crate::state::Table::default();
     let needs = |vm: &&Vm| vm.ha() == HaPolicy::Restart && vm.desired != Desired::Stopped;
     let hit = |vm: &&Vm| vm.placement.is_some_and(|host| hosts.contains(&host));
     let affected: Vec<VmId> = state.vms.values().filter(needs).filter(hit).map(|vm| vm.id).collect();

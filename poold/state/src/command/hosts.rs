@@ -7,6 +7,7 @@ use crate::{
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use types::{ByteCount, HostCpu, HostId, Incarnation};
+use types::{Epoch, VmId};
 
 /// A command that changes a host, or by which a host reports on itself.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -104,6 +105,12 @@ pub enum HostCommand {
     UpdateFencing { host: HostId },
     /// Reports that all of a host's VM processes depend on its lease again, as ordered by the entry at `since`.
     FencingRestored { host: HostId, since: u64 },
+    /// Lets the leader grant leases to the processes of these VMs, each with its epoch.
+    BeginGuestLeases { vms: BTreeMap<VmId, Epoch> },
+    /// Reports that guest leases have expired, each with the index of the entry that began it. Proposed by the leader.
+    EndGuestLeases { vms: BTreeMap<VmId, u64> },
+    /// Stops renewing the guest leases on an unmanaged host, so that its VMs restart elsewhere.
+    RecoverGuests { host: HostId },
 }
 
 /// The properties that a host reports when it joins.

@@ -197,6 +197,14 @@ fn reasons(state: &PoolState, vm: &Vm) -> Vec<String> {
 }
 
 fn why_not_recovered(state: &PoolState, vm: &Vm, host: &str) -> Vec<String> {
+    if let Some(lease) = state.guest_lease(vm) {
+        return vec![match lease.is_revoked {
+            true => format!("it restarts elsewhere when its lease on host {host} has expired"),
+            false => {
+                format!("it runs unmanaged: start poold on host {host}, or run `poolctl ha recover {host}`")
+            }
+        }];
+    }
     let mut reasons = vec![format!("its host {host} is down")];
     if vm.ha() == HaPolicy::None {
         reasons.push(format!(

@@ -16,10 +16,12 @@
 //! down. The exception is a host whose silence the predecessor recorded: the new leader continues that timer (see
 //! `silence`).
 
+mod guests;
 mod host;
 mod silence;
 mod table;
 
+pub use guests::GuestRenewal;
 pub use host::{HostLease, HostLeaseCommand, HostLeaseEvent};
 pub use table::{LeaseCommand, LeaseEvent, LeaseTable};
 

@@ -10,6 +10,7 @@
 //! Silence without a quorum says nothing about a host either. A leader decides nothing meanwhile, and afterwards every
 //! host has the whole timeout again.
 
+use super::guests::{GuestRenewal, GuestTimers};
 use super::silence::Silences;
 use crate::state::PoolState;
 use crate::{
@@ -39,6 +40,7 @@ pub struct LeaseTable {
     no_quorum_ms: Option<u64>,
     has_quorum: bool,
     hold: Hold,
+    guests: GuestTimers,
     /// The entry of a pending recovery time, and when this host first saw it.
     shortening: Option<(u64, u64)>,
 }
@@ -119,6 +121,7 @@ impl LeaseTable {
             no_quorum_ms: None,
             has_quorum: true,
             hold: Hold::default(),
+            guests: GuestTimers::default(),
             shortening: None,
         }
     }
@@ -166,6 +169,25 @@ impl LeaseTable {
         self.shortening = state.pending_recovery_time.map(|pending| known(pending.since));
     }
 
+    /// Returns the duration of the guest lease to grant, or 0 for none.
+    pub fn renew_guest(
+        &mut self,
+        now_ms: u64,
+        state: &PoolState,
+        renewal: GuestRenewal,
+        quorum_age_ms: u64,
+    ) -> u64 {
+        let is_granted = self.leading_since_ms.is_some() && self.guests.renew(now_ms, state, renewal);
+        if is_granted { self.timing.lease_ttl_ms.saturating_sub(quorum_age_ms) } else { 0 }
+    }
+
+    /// Returns the beginnings and ends of guest leases to propose. Follows each [`LeaseEvent::Quorum`].
+    pub fn tick_guests(&mut self, now_ms: u64, state: &PoolState) -> Vec<LeaseCommand> {
+        let Some(since_ms) = self.awake_since(now_ms).filter(|_| self.has_quorum) else { return Vec::new() };
+        let commands = self.guests.tick(now_ms, state, since_ms.max(self.no_quorum_ms.unwrap_or(0)));
+        commands.into_iter().map(|command| LeaseCommand::Propose(command.into())).collect()
+    }
+
     /// Returns the milliseconds since a host's last renewal.
     #[must_use]
     pub fn age_ms(&self, now_ms: u64, host: HostId) -> Option<u64> {
@@ -201,6 +223,7 @@ impl LeaseTable {
         self.ticked_ms = None;
         self.heard_ms.clear();
         self.declared.clear();
+        self.guests = GuestTimers::default();
         self.hold = Hold::default();
         self.silences.retain(|_| false);
     }

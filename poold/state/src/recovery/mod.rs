@@ -166,7 +166,11 @@ pub fn recover(state: &PoolState, recovery: &Recovery<'_>) -> Result<(PoolState,
     }
     let mut work = RecoveryRun {
         // Discard any earlier replica inventory; all stores report again.
-        state: PoolState { inventory: ReplicaInventory::default(), ..state.clone() },
+        state: PoolState {
+            inventory: ReplicaInventory::default(),
+            guest_leases: Default::default(),
+            ..state.clone()
+        },
         recovery,
         losses: Losses::default(),
         lost: BTreeSet::new(),

@@ -85,6 +85,9 @@ pub enum ClusterRejection {
         /// The text after the first `=`, which would become the first label's value.
         value: String,
     },
+    /// The daemon of a host is silent, but a VM there holds a guest lease.
+    #[error("vm {vm} still runs on host {host}, whose daemon does not respond")]
+    HostUnmanaged { host: String, vm: String },
 }
 
 impl ClusterRejection {
@@ -104,6 +107,7 @@ impl ClusterRejection {
             // For compatibility, an empty label has the same reason code as any other label of invalid length.
             Self::EmptyLabel { .. } => "OUT_OF_RANGE",
             Self::JoinedLabels { .. } => "JOINED_LABELS",
+            Self::HostUnmanaged { .. } => "HOST_UNMANAGED",
         }
     }
 
@@ -127,6 +131,7 @@ impl ClusterRejection {
         match self {
             Self::NotEmpty { cluster, .. } => format!("cluster {cluster}"),
             Self::IsDefault => "cluster default".into(),
+            Self::HostUnmanaged { host, .. } => format!("host {host}"),
             Self::CpuUnknown { host }
             | Self::CpuLacks { host, .. }
             | Self::CpuDiffers { host, .. }
@@ -168,6 +173,9 @@ impl ClusterRejection {
                 format!("write `zone={other}` for the same zone, or choose a clearly different name")
             }
             Self::NotTheZone { .. } => "write `zone=NAME`".into(),
+            Self::HostUnmanaged { host, .. } => {
+                format!("start poold there, or run `poolctl ha recover {host}`")
+            }
             Self::EmptyLabel { label } => format!("to remove the label, write `{label}-`"),
             Self::JoinedLabels { .. } => "separate labels with spaces: `zone=a rack=b`".into(),
         }

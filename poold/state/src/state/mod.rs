@@ -48,7 +48,7 @@ pub use container::{
 pub use damage::Damage;
 pub use event::{Event, EventKind, EventLog};
 pub use host::disk::{DiskProblem, HostDisk, Store};
-pub use host::health::{Impairment, Unfenced};
+pub use host::health::{GuestLease, Impairment, Unfenced};
 pub use host::qemu::{LibtpmsRelease, QemuSupport};
 pub use host::record::{
     DiskMaintenance, FIRST_HOST, Host, HostAddresses, HostMaintenance, Silence, StartCountedBy, StoreSpace,
@@ -230,6 +230,8 @@ pub struct PoolState {
     pub apply_sets: Table<String, BTreeSet<SetMember>>,
     #[serde(default, skip_serializing_if = "is_default")]
     pub pending_recovery_time: Option<crate::timing::PendingRecoveryTime>,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub guest_leases: Table<VmId, GuestLease>,
 }
 
 crate::declare_thread_safe!(PoolState);

@@ -54,6 +54,8 @@ struct Extension {
 /// Handle to the fence thread.
 #[derive(Clone)]
 pub struct Fence {
+    /// Length of a whole lease, or 0 while no daemon has named it.
+    lease_ms: Arc<AtomicU64>,
     extensions: Sender<Extension>,
     state: watch::Receiver<LeaseState>,
     deadline_ns: Arc<AtomicU64>,
@@ -81,7 +83,7 @@ impl Fence {
             fenced_revision: fenced_revision.clone(),
         };
         thread::Builder::new().name("fence".to_owned()).spawn(move || thread.run(&inbox))?;
-        Ok(Self { extensions, state, deadline_ns, fenced_revision })
+        Ok(Self { extensions, lease_ms: Arc::default(), state, deadline_ns, fenced_revision })
     }
 
     /// Returns the shared lease deadline in nanoseconds of CLOCK_BOOTTIME, which the vCPU loops check before entering
@@ -105,8 +107,20 @@ impl Fence {
         self.state.clone()
     }
 
-    /// Forwards a lease deadline from the daemon to the fence thread.
+    /// Returns whether the lease should have been extended long ago: after three tenths of it, but at least after 3 s or
+    /// half of it.
+    pub fn is_overdue(&self, now: BootTime) -> bool {
+        let (LeaseState::Held { deadline } | LeaseState::Fenced { deadline }) = self.state() else {
+            return false;
+        };
+        let lease_ms = self.lease_ms.load(Ordering::Relaxed);
+        let patience_ms = (lease_ms / 2).min(3_000).max(lease_ms / 10 * 3);
+        deadline.0.saturating_sub(now.0) / 1_000_000 < lease_ms - patience_ms
+    }
+
+    /// Forwards a lease deadline to the fence thread.
     pub fn extend(&self, deadline: BootTime, lease_ms: u64, placement: Placement, fencing: Fencing) {
+        self.lease_ms.store(lease_ms, Ordering::Relaxed);
         // Ignore the result: the receiving fence thread lives as long as the process, so the send can't fail before
         // exit.
         let _ = self.extensions.send(Extension { deadline, lease_ms, placement, fencing });

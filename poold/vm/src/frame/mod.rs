@@ -19,6 +19,7 @@
 pub mod clock;
 pub mod fence;
 pub mod gate;
+mod guest_lease;
 pub mod io_gate;
 pub mod lease;
 pub mod run;

@@ -18,6 +18,7 @@ pub trait Run: Workload {
     /// Handles requests and events until the process may exit.
     async fn run(&mut self, mut requests: mpsc::Receiver<Request>) {
         let mut renewal = tokio::time::interval(STATUS_INTERVAL);
+        renewal.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         while !self.frame().is_over {
             tokio::select! {
                 request = requests.recv() => match request {
@@ -25,7 +26,9 @@ pub trait Run: Workload {
                     None => break,
                 },
                 Some(event) = self.frame_mut().inbox.recv() => self.event(event),
-                _ = renewal.tick() => {}
+                _ = renewal.tick() => if self.frame().phase() == ProcessPhase::Live {
+                    super::guest_lease::renew(self);
+                },
             }
             self.follow_up();
             self.publish();

@@ -166,6 +166,12 @@ impl VolumeSet {
         alone
     }
 
+    /// Returns the handles of all volumes, unless one of them accepts no writes.
+    pub fn writable(&self) -> Option<Vec<VolumeHandle>> {
+        let handles = self.disks.iter().map(|disk| &disk.handle);
+        handles.map(|it| (it.status().state == VolumeState::Active).then(|| it.clone())).collect()
+    }
+
     /// Returns whether all volumes have been activated.
     pub fn is_active(&self) -> bool {
         let is_active = |state| matches!(state, VolumeState::Active | VolumeState::Stalled);

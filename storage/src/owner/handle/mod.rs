@@ -7,6 +7,7 @@ use super::core::Owner;
 use super::faults::VolumeFaults;
 use super::meter::{IoKind, IoMeter, IoStats, Traffic};
 use super::spans::{Span, Spans};
+use super::task::OnLease;
 use super::task::{Message, VolumeTask};
 use crate::hashed::HashedBlocks;
 use crate::limits::{WINDOW_BYTES, write_cost};
@@ -19,6 +20,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch};
+use types::Epoch;
 use types::limits::BLOCK_BYTES;
 use types::{BlockIndex, Sequence, StoreId, VolumeId};
 
@@ -343,6 +345,13 @@ impl VolumeHandle {
     pub async fn resume(&self) {
         // Ignore a send error: it means that the volume is closed, so there is nothing to resume.
         let _ = self.messages.send(Message::Resume).await;
+    }
+
+    /// Asks all connected replicas to renew the lease of the VM process of epoch `process`. Each grant of this or an
+    /// earlier request is passed to `granted`.
+    pub async fn renew_lease(&self, process: Epoch, sent_ns: u64, granted: OnLease) {
+        // A closed volume renews nothing.
+        let _ = self.messages.send(Message::RenewLease { process, sent_ns, granted }).await;
     }
 
     /// Closes the volume; nothing is sent to its replicas afterwards.

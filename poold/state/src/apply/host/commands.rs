@@ -37,6 +37,9 @@ impl Change<'_> {
             }
             HostCommand::UpdateFencing { host } => self.update_fencing(*host),
             HostCommand::FencingRestored { host, since } => self.fencing_restored(*host, *since),
+            HostCommand::BeginGuestLeases { vms } => self.begin_guest_leases(vms),
+            HostCommand::EndGuestLeases { vms } => self.end_guest_leases(vms),
+            HostCommand::RecoverGuests { host } => self.recover_guests(*host),
             HostCommand::SetWitness { host } => self.set_witness(*host),
             HostCommand::CountStart { host, start, attempt } => self.count_start(*host, *start, *attempt),
             HostCommand::SetHostAddresses { host, addresses } => self.set_host_addresses(*host, addresses),
@@ -66,6 +69,9 @@ pub(crate) fn host_feature(command: &HostCommand) -> Feature {
         HostCommand::SetImpairment { .. }
         | HostCommand::UpdateFencing { .. }
         | HostCommand::FencingRestored { .. } => Feature::HostHealth,
+        HostCommand::BeginGuestLeases { .. }
+        | HostCommand::EndGuestLeases { .. }
+        | HostCommand::RecoverGuests { .. } => Feature::GuestLeases,
         _ => Feature::Base,
     }
 }
@@ -83,6 +89,7 @@ pub(crate) fn describe_host(state: &PoolState, command: &HostCommand) -> Option<
         HostCommand::DrainHost { host: id } => ("host.drain", host(state, *id)),
         HostCommand::RestoreHost { host: id } => ("host.restore", host(state, *id)),
         HostCommand::ConfirmDead { host: id } => ("host.confirm-dead", host(state, *id)),
+        HostCommand::RecoverGuests { host: id } => ("ha.recover", host(state, *id)),
         _ => return None,
     })
 }

@@ -67,7 +67,7 @@ impl Change<'_> {
         let stopping =
             self.state.vms_on(id).filter(|vm| vm.desired == Desired::Stopped && !vm.is_lease_exempt());
         stopping
-            .filter(|vm| self.state.armed_migration(vm).is_none())
+            .filter(|vm| self.state.armed_migration(vm).is_none() && self.state.guest_lease(vm).is_none())
             .map(|vm| vm.id)
             .collect::<Vec<_>>()
             .into_iter()

@@ -217,6 +217,7 @@ impl Change<'_> {
         let message = format!("confirmed as dead by {}", self.principal);
         self.maintenance_event(id, message);
         self.withdraw_migrations_to(id, |_| true)?;
+        self.revoke_guest_leases(id);
         for vm in stranded {
             self.abandon_vm(vm, &format!("host {name} is dead; the VM may be started elsewhere"))?;
         }

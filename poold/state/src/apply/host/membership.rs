@@ -239,6 +239,9 @@ impl Change<'_> {
         }
         self.abort_suspend(id, TaskState::Failed { problem: self.state.host_down_text(host) })?;
         let vm = self.state.vm(id)?;
+        if self.state.guest_lease(vm).is_some() {
+            return Ok(());
+        }
         let is_fenced =
             !vm.is_lease_exempt() && vm.placement.is_some_and(|host| !self.state.unfenced.contains(&host));
         match (vm.ha(), vm.desired) {
@@ -329,7 +332,9 @@ impl Change<'_> {
             RemoveMode::ConfirmDead if host.state != HostState::Lost => {
                 return Err(Rejection::HostNotLost { host: name, state: host.state });
             }
-            RemoveMode::ConfirmDead => {}
+            RemoveMode::ConfirmDead => {
+                self.state.vms_on(id).try_for_each(|vm| self.state.check_no_guest_lease(vm))?
+            }
         }
         if mode == RemoveMode::ConfirmDead {
             self.withdraw_migrations_to(id, |_| true)?;

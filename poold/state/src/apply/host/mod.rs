@@ -3,6 +3,7 @@
 pub(super) mod commands;
 mod disks;
 mod fencing;
+mod guest_leases;
 mod impairments;
 mod join_tokens;
 mod maintenance;

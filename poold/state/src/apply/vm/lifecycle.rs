@@ -149,6 +149,11 @@ impl Change<'_> {
         if lost {
             self.state.check_fenced(vm, placement)?;
         }
+        if lost && mode == StopMode::Clean {
+            self.state.check_no_guest_lease(vm)?;
+        }
+        // Otherwise the stop completes when the guest lease has expired.
+        let is_fenced = lost && self.state.guest_lease(vm).is_none();
         let stopping = vm.desired == Desired::Stopped;
         self.abort_suspend(id, TaskState::Cancelled)?;
         let task = match self.state.vm(id)?.task.filter(|_| stopping) {
@@ -176,7 +181,7 @@ impl Change<'_> {
         }
         let action = self.state.wording("to stop,", "stop requested");
         self.vm_event(EventKind::VmDesired, id, format!("{action} by {}", self.principal));
-        if lost {
+        if is_fenced {
             self.finish_stop_of_lost(id)?;
         }
         Ok(Outcome::Task(task))

@@ -253,6 +253,7 @@ impl Change<'_> {
             return Err(Rejection::VmIsStopping { vm: name() });
         }
         self.state.check_fenced(vm, old)?;
+        self.state.check_no_guest_lease(vm)?;
         self.state.check_fits(vm, host)?;
         let vm = self.vm_mut(id)?;
         vm.desired = Desired::Running;

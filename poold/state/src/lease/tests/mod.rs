@@ -10,6 +10,7 @@ use crate::{
 use types::HostId;
 
 mod across_leaders;
+mod guests;
 
 const MS: u64 = 1_000_000;
 

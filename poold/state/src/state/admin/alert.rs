@@ -69,6 +69,8 @@ pub enum AlertKind {
     StorageCutOff,
     /// The pool had no quorum. This is a notice about the past, so its end is not announced.
     Outage,
+    /// Guests run on a host whose daemon is silent.
+    HostUnmanaged,
 }
 
 impl AlertKind {

@@ -1,6 +1,7 @@
 //! Conditions of a host that its lease does not show.
 
 use serde::{Deserialize, Serialize};
+use types::HostId;
 
 /// A fault of a host that is up.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -29,4 +30,14 @@ pub enum Unfenced {
     Active,
     /// Since the entry at this index, the host tells its processes to stop that.
     Ending { since: u64 },
+}
+
+/// The record of a VM that may run after the lease of its host has expired.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct GuestLease {
+    pub host: HostId,
+    /// Index of the entry that created the record.
+    pub since: u64,
+    /// Whether an operator has stopped the renewals.
+    pub is_revoked: bool,
 }
