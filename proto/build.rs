@@ -41,6 +41,7 @@ const JSON_MESSAGES: &[&str] = &[
     "Host",
     "HostCheck",
     "HostInterface",
+    "HostLink",
     "HostQemu",
     "HostSystem",
     "HostVerdict",

@@ -150,6 +150,7 @@ async fn measure(guest: Arc<IdleGuest>, connections: u8) -> Result<BTreeMap<Stri
         migration: MigrationId(1),
         vm: VmId(1),
         listen_ip: Ipv4Addr::LOCALHOST.into(),
+        paths: Vec::new(),
         listen_ports: None,
         source_fingerprint: identity.fingerprint(),
         rehash: Rehash::Incremental,

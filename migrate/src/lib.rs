@@ -60,6 +60,7 @@ pub use shell::{
     source_handle::{SourceConfig, SourceHandle},
     target::{TargetConfig, TargetHandle, TargetTask},
 };
+pub use sockets::Path;
 pub use source::{
     AbortCause, CancelRefused, CommitRefused, Outcome, OutcomeConflict, Proof, ReclaimRefused, ResumedParts,
     SourcePhase, SourceProgress,

@@ -80,6 +80,7 @@ async fn the_tables_of_both_ends_take_less_than_half_a_mib_per_gib() {
         migration: MigrationId(1),
         vm: VmId(1),
         listen_ip: Ipv4Addr::LOCALHOST.into(),
+        paths: Vec::new(),
         listen_ports: None,
         source_fingerprint: identity.fingerprint(),
         rehash: Rehash::Incremental,

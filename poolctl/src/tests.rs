@@ -110,6 +110,7 @@ fn host_and_token() {
         certificate_ends_ms: 8,
         volatile_disks: vec!["h2".into()],
         qemu: None,
+        links: Vec::new(),
         unmanaged: false,
     };
     assert_eq!(
@@ -127,7 +128,7 @@ fn host_and_token() {
             "migration_ports": "50000-50099", "witness": true, "since_ms": 0, "cpu_permille": 125,
             "memory_used_bytes": 2048, "web_url": "https://10.0.0.2:7443", "web_fingerprint": "ab12",
             "joined_ms": 6, "certificate_ends_ms": 8, "volatile_disks": ["h2"], "qemu": null,
-            "unmanaged": false})
+            "unmanaged": false, "links": []})
     );
     let disk = v1::Disk {
         id: 45,

@@ -241,6 +241,8 @@ pub async fn run(
     tasks.spawn(poold_host::health::log_lag::run(context.clone()));
     tasks.spawn(replica.housekeeping());
     tasks.spawn(replica.disks());
+    tasks.spawn(replica.links());
+    tasks.spawn(poold_host::health::links::run(context.clone()));
     tasks.spawn(replica.handovers());
     let identity = lease::LeaseIdentity { boot_id, incarnation: replica.incarnation() };
     tasks.spawn(lease::run_client(context.clone(), supervisor.clone(), leader.clone(), lease, identity));

@@ -26,6 +26,7 @@ pub fn mtu_discovery() -> MtuDiscoveryConfig {
 }
 
 /// Creates an endpoint on a bound socket. Must be called inside a tokio runtime.
+/// With `paths`, the socket must be bound to the wildcard address.
 ///
 /// # Errors
 /// Fails if the kernel doesn't support the required socket options.
@@ -33,13 +34,14 @@ pub fn endpoint(
     socket: socket2::Socket,
     server: Option<ServerConfig>,
     pacing: Pacing,
+    paths: &[crate::Path],
     spawn: Spawn,
 ) -> io::Result<Endpoint> {
     let mut config = EndpointConfig::default();
     config.max_udp_payload_size(PACKET_BYTES_MAX).map_err(io::Error::other)?;
     // A packet whose fixed bit is cleared would be taken for a fragment.
     config.grease_quic_bit(false);
-    let socket = Arc::new(QuicSocket::new(socket.into(), pacing)?);
+    let socket = Arc::new(QuicSocket::new(socket.into(), pacing, paths)?);
     Endpoint::new_with_abstract_socket(config, server, socket, Arc::new(SpawningRuntime(spawn)))
 }
 

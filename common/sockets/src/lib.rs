@@ -18,6 +18,7 @@ mod endpoint;
 mod fragment;
 mod inbox;
 mod pacer;
+mod paths;
 mod pieces;
 mod reserve;
 mod route;
@@ -28,6 +29,7 @@ mod writable;
 
 pub use endpoint::{Spawn, endpoint, mtu_discovery};
 pub use pacer::Pacing;
+pub use paths::Path;
 pub use pieces::{Pieces, StreamReader};
 pub use reserve::{SocketReserve, udp_socket};
 pub use route::{UDP_HEADER_BYTES, ip_header_bytes, route_mtu, socket_option};

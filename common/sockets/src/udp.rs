@@ -3,6 +3,7 @@
 use crate::fragment::Splitter;
 use crate::inbox::Inbox;
 use crate::pacer::Pacing;
+use crate::paths::{Path, Paths};
 use crate::route::Routes;
 use crate::timer::PreciseTimer;
 use crate::writable::{WritableWaiter, register};
@@ -57,13 +58,25 @@ pub struct QuicSocket {
     pacing: Pacing,
     sender: Mutex<Sender>,
     inbox: Mutex<Inbox>,
+    paths: Option<Mutex<Paths>>,
 }
 
 impl QuicSocket {
-    pub fn new(socket: UdpSocket, pacing: Pacing) -> io::Result<Self> {
+    pub fn new(socket: UdpSocket, pacing: Pacing, paths: &[Path]) -> io::Result<Self> {
         let state = UdpSocketState::new((&socket).into())?;
         let socket = register(socket, Interest::READABLE)?;
-        Ok(Self { socket, state, pacing, sender: Mutex::default(), inbox: Mutex::new(Inbox::new()) })
+        Ok(Self {
+            socket,
+            state,
+            pacing,
+            sender: Mutex::default(),
+            inbox: Mutex::new(Inbox::new()),
+            paths: Paths::new(paths).map(Mutex::new),
+        })
+    }
+
+    fn paths(&self) -> Option<MutexGuard<'_, Paths>> {
+        self.paths.as_ref().map(|paths| paths.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
     fn sender(&self) -> MutexGuard<'_, Sender> {
@@ -82,6 +95,19 @@ impl QuicSocket {
             let admitted = pacer.admit(Instant::now(), bytes, &mut sender.slot, || self.queued_bytes());
             admitted.map_err(Blocked::Until)?;
         }
+        let Some(paths) = self.paths().map(|paths| paths.choose(transmit.destination.ip(), Instant::now()))
+        else {
+            return self.send_fragments(sender, transmit);
+        };
+        let sent = paths.into_iter().map(|Path { local, remote }| {
+            let destination = SocketAddr::new(remote, transmit.destination.port());
+            self.send_fragments(sender, &Transmit { destination, src_ip: Some(local), ..*transmit })
+        });
+        sent.reduce(Result::or).unwrap_or(Ok(()))
+    }
+
+    fn send_fragments(&self, sender: &mut Sender, transmit: &Transmit<'_>) -> Result<(), Blocked> {
+        let packet_bytes = transmit.segment_size.unwrap_or(transmit.contents.len());
         let datagram_bytes = sender.routes.datagram_bytes(transmit.destination, packet_bytes);
         let (datagrams, stride) = if datagram_bytes < packet_bytes {
             sender.splitter.split(transmit.contents, packet_bytes, datagram_bytes)
@@ -144,6 +170,9 @@ impl AsyncUdpSocket for QuicSocket {
             let count =
                 slots.map_while(|(buffer, meta)| inbox.take(buffer).map(|taken| *meta = taken)).count();
             if count > 0 {
+                if let Some(mut paths) = self.paths() {
+                    meta[..count].iter_mut().for_each(|packet| paths.received(packet, Instant::now()));
+                }
                 return Poll::Ready(Ok(count));
             }
         }
@@ -152,7 +181,8 @@ impl AsyncUdpSocket for QuicSocket {
     }
 
     fn local_addr(&self) -> io::Result<SocketAddr> {
-        self.socket.get_ref().local_addr()
+        let bound = self.socket.get_ref().local_addr()?;
+        Ok(self.paths().map_or(bound, |paths| SocketAddr::new(paths.first().local, bound.port())))
     }
 
     /// Returns the number of packets that fill one send call, or one of the pacer's bursts.
@@ -200,7 +230,7 @@ mod tests {
     const PACKET: usize = crate::fragment::PACKET_BYTES_MAX as usize;
 
     fn socket(pacing: Pacing) -> Arc<QuicSocket> {
-        Arc::new(QuicSocket::new(UdpSocket::bind("127.0.0.1:0").unwrap(), pacing).unwrap())
+        Arc::new(QuicSocket::new(UdpSocket::bind("127.0.0.1:0").unwrap(), pacing, &[]).unwrap())
     }
 
     fn transmit<'a>(to: &QuicSocket, contents: &'a [u8], packet_bytes: usize) -> Transmit<'a> {

@@ -166,6 +166,8 @@ pub enum Feature {
     RecoveryTime,
     /// A VM process whose daemon is away renews a lease of its own through its replicas.
     GuestLeases,
+    /// Hosts have several links, and report those that fail.
+    HostLinks,
 }
 
 impl Feature {
@@ -247,7 +249,8 @@ impl Feature {
             | Self::FlushedBoots
             | Self::PartialDeliveries
             | Self::RecoveryTime
-            | Self::GuestLeases => 7,
+            | Self::GuestLeases
+            | Self::HostLinks => 7,
         }
     }
 }

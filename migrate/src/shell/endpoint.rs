@@ -4,7 +4,9 @@ use super::{SpawnError, identity::Identity, tls};
 use crate::wire::{BULK_STREAMS_MAX, CONNECTIONS_MAX, WireVersion};
 use quinn::congestion::CubicConfig;
 use quinn::{AckFrequencyConfig, ClientConfig, Connection, Endpoint, ServerConfig, TransportConfig, VarInt};
+use sockets::Path;
 use sockets::{Pacing, SocketReserve};
+use std::net::{Ipv4Addr, Ipv6Addr};
 use std::{
     io,
     net::{IpAddr, SocketAddr},
@@ -101,6 +103,7 @@ fn bind(socket: &socket2::Socket, ip: IpAddr, ports: Option<&Ports>) -> io::Resu
 
 fn endpoint(
     ip: IpAddr,
+    paths: &[Path],
     ports: Option<&Ports>,
     server: Option<ServerConfig>,
     pacing: Pacing,
@@ -108,8 +111,15 @@ fn endpoint(
     let failed = |source| SpawnError::Socket { ip, source };
     let domain = socket2::Domain::for_address(SocketAddr::new(ip, 0));
     let socket = SOCKETS.take(domain).map_err(failed)?;
-    bind(&socket, ip, ports).map_err(failed)?;
-    sockets::endpoint(socket, server, pacing, Box::new(|task| drop(tokio::spawn(task)))).map_err(failed)
+    // The paths don't apply if the host's migration address has changed since this process started.
+    let (bound, paths) = match paths {
+        [first, _, ..] if first.local == ip && ip.is_ipv4() => (Ipv4Addr::UNSPECIFIED.into(), paths),
+        [first, _, ..] if first.local == ip => (Ipv6Addr::UNSPECIFIED.into(), paths),
+        _ => (ip, &[][..]),
+    };
+    bind(&socket, bound, ports).map_err(failed)?;
+    sockets::endpoint(socket, server, pacing, paths, Box::new(|task| drop(tokio::spawn(task))))
+        .map_err(failed)
 }
 
 /// Creates a client endpoint that accepts only the `pinned` certificate. Must be called within the runtime that
@@ -117,12 +127,13 @@ fn endpoint(
 pub(super) fn client(
     identity: &Identity,
     local: IpAddr,
+    paths: &[Path],
     pinned: CertificateFingerprint,
     pacing: Pacing,
 ) -> Result<Endpoint, SpawnError> {
     let mut config = ClientConfig::new(Arc::new(tls::client(identity, pinned, &WireVersion::ALL)?));
     config.transport_config(transport());
-    let mut endpoint = endpoint(local, None, None, pacing)?;
+    let mut endpoint = endpoint(local, paths, None, None, pacing)?;
     endpoint.set_default_client_config(config);
     Ok(endpoint)
 }
@@ -132,13 +143,14 @@ pub(super) fn client(
 pub(super) fn server(
     identity: &Identity,
     ip: IpAddr,
+    paths: &[Path],
     ports: Option<&Ports>,
     pinned: CertificateFingerprint,
 ) -> Result<Endpoint, SpawnError> {
     let mut config = ServerConfig::with_crypto(Arc::new(tls::server(identity, pinned, &WireVersion::ALL)?));
     config.transport_config(transport());
     config.migration(false);
-    endpoint(ip, ports, Some(config), Pacing::default())
+    endpoint(ip, paths, ports, Some(config), Pacing::default())
 }
 
 #[cfg(test)]
@@ -176,9 +188,9 @@ mod tests {
     /// Connects a source to a target through a [`relay`].
     async fn connect(passes: impl Fn(&[u8]) -> bool + Send + 'static) -> (Connection, Connection) {
         let (ours, theirs) = (Identity::generate().unwrap(), Identity::generate().unwrap());
-        let target = server(&theirs, LOOPBACK, None, ours.fingerprint()).unwrap();
+        let target = server(&theirs, LOOPBACK, &[], None, ours.fingerprint()).unwrap();
         let address = relay(target.local_addr().unwrap(), passes).await;
-        let source = client(&ours, LOOPBACK, theirs.fingerprint(), Pacing::on()).unwrap();
+        let source = client(&ours, LOOPBACK, &[], theirs.fingerprint(), Pacing::on()).unwrap();
         let connecting = async { source.connect(address, SERVER_NAME).unwrap().await.unwrap() };
         tokio::join!(connecting, async { target.accept().await.unwrap().await.unwrap() })
     }

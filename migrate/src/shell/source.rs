@@ -319,7 +319,14 @@ impl<C: SourceCopier> Driver<C> {
         let mut target = self.config.target;
         target.set_port(port);
         let (local_ip, pinned) = (self.config.local_ip, self.config.target_fingerprint);
-        Dial { identity: self.identity.clone(), local_ip, target, pinned, pacing: self.pacing.clone() }
+        Dial {
+            identity: self.identity.clone(),
+            local_ip,
+            paths: self.config.paths.clone(),
+            target,
+            pinned,
+            pacing: self.pacing.clone(),
+        }
     }
 
     fn of_link(&self) -> LinkEvents<SourceEvent> {

@@ -27,6 +27,8 @@ pub struct SourceConfig {
     pub vm: VmId,
     /// Local address to send from.
     pub local_ip: IpAddr,
+    /// All paths to the target, best first. The first begins at `local_ip`.
+    pub paths: Vec<sockets::Path>,
     /// Address on which the target listens.
     pub target: SocketAddr,
     /// Fingerprint of the only certificate accepted from the target.
@@ -61,6 +63,7 @@ impl SourceConfig {
             migration,
             vm,
             local_ip,
+            paths: Vec::new(),
             target,
             target_fingerprint,
             policy: Policy::Default,

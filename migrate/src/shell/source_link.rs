@@ -27,6 +27,7 @@ const PRIORITY_STATE: i32 = 1;
 pub(super) struct Dial {
     pub(super) identity: Identity,
     pub(super) local_ip: IpAddr,
+    pub(super) paths: Vec<sockets::Path>,
     pub(super) target: SocketAddr,
     pub(super) pinned: CertificateFingerprint,
     /// Shared by all connections of the migration, because they use the same link.
@@ -169,7 +170,8 @@ async fn open_streams(
 }
 
 async fn connect(dial: &Dial) -> Result<(Endpoint, Connection), DialError> {
-    let endpoint = endpoint::client(&dial.identity, dial.local_ip, dial.pinned, dial.pacing.clone())?;
+    let endpoint =
+        endpoint::client(&dial.identity, dial.local_ip, &dial.paths, dial.pinned, dial.pacing.clone())?;
     let connection = endpoint.connect(dial.target, super::identity::SERVER_NAME)?.await?;
     endpoint::size_send_window(&connection);
     Ok((endpoint, connection))

@@ -47,6 +47,8 @@ pub struct TargetConfig {
     pub vm: VmId,
     /// Address to listen on.
     pub listen_ip: IpAddr,
+    /// All paths to the source, best first. The first begins at `listen_ip`.
+    pub paths: Vec<sockets::Path>,
     /// Range of ports to listen on, one per connection; `None` for any free ports.
     pub listen_ports: Option<RangeInclusive<u16>>,
     /// Fingerprint of the only certificate accepted from the source.
@@ -183,6 +185,7 @@ impl TargetTask {
             context,
             identity: identity.clone(),
             listen_ip: config.listen_ip,
+            paths: config.paths.clone(),
             listen_ports: config.listen_ports.clone(),
             source_fingerprint: config.source_fingerprint,
             target,
@@ -198,6 +201,7 @@ impl TargetTask {
             match endpoint::server(
                 &identity,
                 config.listen_ip,
+                &config.paths,
                 config.listen_ports.as_ref(),
                 config.source_fingerprint,
             ) {
@@ -219,6 +223,7 @@ struct Driver<C> {
     copier: C,
     context: TargetContext,
     identity: Identity,
+    paths: Vec<sockets::Path>,
     listen_ip: IpAddr,
     listen_ports: Option<RangeInclusive<u16>>,
     source_fingerprint: CertificateFingerprint,
@@ -342,9 +347,12 @@ impl<C: TargetCopier> Driver<C> {
         let Some(link) = &self.link else { return };
         let bulk = link.bulk(self.copier.inlet());
         let (identity, ip, pinned) = (self.identity.clone(), self.listen_ip, self.source_fingerprint);
+        let paths = self.paths.clone();
         let (meter, ports) = (self.context.meter.clone(), self.listen_ports.clone());
         tokio::task::spawn_blocking(move || {
-            let listen = |_| target_link::listen_bulk(&identity, (ip, ports.clone()), pinned, &bulk, &meter);
+            let listen = |_| {
+                target_link::listen_bulk(&identity, (ip, paths.clone(), ports.clone()), pinned, &bulk, &meter)
+            };
             let event = match (0..count).map(listen).collect() {
                 Ok(ports) => TargetEvent::Listening { ports },
                 Err(error) => TargetEvent::Failed(TargetFailure::Link { error }),

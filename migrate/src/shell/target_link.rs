@@ -170,7 +170,7 @@ pub(super) async fn send_index(connection: Connection, index: Vec<u8>) {
 /// port.
 pub(super) fn listen_bulk(
     identity: &Identity,
-    (ip, ports): (IpAddr, Option<Ports>),
+    (ip, paths, ports): (IpAddr, Vec<sockets::Path>, Option<Ports>),
     pinned: CertificateFingerprint,
     bulk: &Bulk,
     meter: &Arc<CpuMeter>,
@@ -178,7 +178,7 @@ pub(super) fn listen_bulk(
     let (bound, is_bound) = std::sync::mpsc::channel();
     let (identity, bulk) = (identity.clone(), bulk.clone());
     let drive = move || async move {
-        let endpoint = match endpoint::server(&identity, ip, ports.as_ref(), pinned) {
+        let endpoint = match endpoint::server(&identity, ip, &paths, ports.as_ref(), pinned) {
             Ok(endpoint) => endpoint,
             Err(error) => return drop(bound.send(Err(error.to_string()))),
         };

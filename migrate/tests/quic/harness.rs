@@ -74,6 +74,7 @@ pub fn target_config(source_identity: &Identity) -> TargetConfig {
         migration: MigrationId(5),
         vm: VmId(4),
         listen_ip: LOOPBACK,
+        paths: Vec::new(),
         listen_ports: None,
         source_fingerprint: source_identity.fingerprint(),
         rehash: Rehash::Incremental,

@@ -92,6 +92,12 @@ pub async fn migration_obstacles(
 ) -> Vec<String> {
     let name = |host: HostId| format!("host {}", state.host_name(host));
     let to_target = async {
+        if state.migration_paths(source, target).len() > 1
+            && state.link_faults(source).any(|it| it.peer == target)
+        {
+            // The migration avoids the failed link.
+            return None;
+        }
         let address = agents.open_port(target).await?;
         let reached = agents
             .reach(source, AgentReachRequest { udp: vec![address.clone()], ..Default::default() })
@@ -118,11 +124,12 @@ pub async fn migration_obstacles(
     holders.sort_by_key(|host| host.id);
     holders.dedup_by_key(|host| host.id);
     let to_stores = async {
-        let udp = holders.iter().map(|host| host.storage_address().to_owned()).collect();
+        let udp = holders.iter().map(|host| state.working_storage_address(target, host)).collect();
         let tcp = holders.iter().map(|host| host.address.clone()).collect();
         let reached = agents.reach(target, AgentReachRequest { tcp, udp, mtu: Vec::new() }).await?;
         let reports = holders.iter().filter_map(|host| {
-            let (from, to, address) = (name(target), name(host.id), host.storage_address());
+            let (from, to, address) =
+                (name(target), name(host.id), &state.working_storage_address(target, host));
             let way = NetworkPath { protocol: Protocol::Udp, from: &from, to: &to, address };
             match probe_result(Protocol::Udp, address, &reached) {
                 Reach::Open => None,

@@ -23,6 +23,7 @@ pub mod convert;
 pub mod faults;
 pub mod hardware;
 pub mod identity;
+pub mod listeners;
 mod log_thread;
 pub mod logs;
 pub mod mtu;

@@ -2,6 +2,7 @@
 
 use super::connections::{ConnectionId, Connections};
 use futures::StreamExt;
+use poold_core::{consensus::Consensus, listeners};
 use std::io;
 use std::os::fd::AsRawFd as _;
 use std::pin::Pin;
@@ -10,7 +11,9 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio_stream::Stream;
+use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
+use tokio_util::task::AbortOnDropHandle;
 use tonic::transport::server::{Connected, TcpConnectInfo, TcpIncoming};
 
 /// TCP keepalive settings that drop a vanished peer after a minute. HTTP/2 pings work only after the preface, and
@@ -66,6 +69,33 @@ pub fn incoming(
             }
         }
     }))
+}
+
+/// Returns the connections that arrive on this host's other links.
+pub fn on_other_links(
+    consensus: Consensus,
+    connections: Connections,
+) -> ReceiverStream<io::Result<TrackedStream>> {
+    let (sender, accepted) = tokio::sync::mpsc::channel(1);
+    tokio::spawn(async move {
+        let listen = |address| {
+            let listener = std::net::TcpListener::bind(address)?;
+            listener.set_nonblocking(true)?;
+            let mut streams = Box::pin(incoming(TcpListener::from_std(listener)?, connections.clone()));
+            let sender = sender.clone();
+            let forward = async move {
+                while let Some(stream) = streams.next().await
+                    && sender.send(stream).await.is_ok()
+                {}
+            };
+            io::Result::Ok(AbortOnDropHandle::new(tokio::spawn(forward)))
+        };
+        tokio::select! {
+            () = listeners::maintain(&consensus, listen) => {}
+            () = sender.closed() => {}
+        }
+    });
+    ReceiverStream::new(accepted)
 }
 
 impl TrackedStream {

@@ -180,6 +180,7 @@ pub fn spawn(options: ServerOptions, shutdown: CancellationToken) -> Result<Runn
     let access = AccessLayer::new(consensus.clone());
     let refusals = RefusalLayer::new(consensus.clone());
     let connections = Connections::new(CONNECTIONS_MAX);
+    let others = incoming::on_other_links(consensus.clone(), connections.clone());
     let server = Server::builder()
         .accept_http1(true)
         .layer(note_requests(&connections))
@@ -198,7 +199,8 @@ pub fn spawn(options: ServerOptions, shutdown: CancellationToken) -> Result<Runn
         .max_concurrent_streams(STREAMS_MAX)
         .tcp_nodelay(true)
         .add_routes(routes);
-    let (incoming, doorman) = tls::secured(incoming(options.listener, connections), &options.identity)?;
+    let accepted = futures::stream::select(incoming(options.listener, connections), others);
+    let (incoming, doorman) = tls::secured(accepted, &options.identity)?;
     let task = tokio::spawn(async move {
         tokio::select! {
             ended = server.serve_with_incoming_shutdown(incoming, shutdown.cancelled_owned()) => ended,

@@ -70,7 +70,7 @@ pub async fn start(dir: &Path, store: u64, size: ByteCount) -> Result<(Child, Re
     let route = if store == LOCAL {
         ReplicaRoute::Unix(socket(dir, store))
     } else {
-        ReplicaRoute::Quic { address, fingerprint }
+        ReplicaRoute::Quic { addresses: vec![address], fingerprint }
     };
     Ok((child, ReplicaEndpoint { store: StoreId(store), route, isr: Some(incarnation) }))
 }

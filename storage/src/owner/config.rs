@@ -74,7 +74,8 @@ pub enum ReplicaRoute {
     /// A replica on the owner's host, reached through a unix socket.
     Unix(PathBuf),
     /// A replica on another host, reached over QUIC. Its server must present the certificate with `fingerprint`.
-    Quic { address: SocketAddr, fingerprint: CertificateFingerprint },
+    /// It has one address for each link, best first.
+    Quic { addresses: Vec<SocketAddr>, fingerprint: CertificateFingerprint },
 }
 
 /// Determines the write sequence at which a new epoch starts.

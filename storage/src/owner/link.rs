@@ -2,14 +2,15 @@
 
 use super::config::ReplicaRoute;
 use super::core::Generation;
+use super::dialer::{CONNECT_TIMEOUT, Dialer};
 use crate::frames::{FRAMES_MAX, Frame, FrameReader, FrameWriter, WriteChunks};
 use crate::incoming::{Buffered, Incoming};
-use crate::server::ClientEndpoint;
 use crate::wire::{Answer, Request, Response, VERSION_6_OFFER, VERSION_7_OFFER, WIRE_VERSION};
 use bytes::Bytes;
 use socket2::SockRef;
 use sockets::{Pacing, QuietStream, StreamReader};
 use std::io;
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -19,9 +20,6 @@ use types::{Incarnation, StoreId};
 
 /// Delay between connection attempts to a replica.
 const RECONNECT: Duration = Duration::from_millis(200);
-
-/// Timeout for connecting to a replica, and for its greeting.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Socket send buffer size for the local replica: twice the largest frame. With less, each frame would be sent in
 /// pieces, and each piece would wait for the replica to be scheduled.
@@ -91,36 +89,47 @@ impl LinkTask {
 
     /// Connects to the replica and reconnects after every failure, until the volume is closed.
     pub async fn run(self) {
-        let mut endpoint = None;
-        while !self.events.is_closed() {
-            if let Err(error) = self.connect_once(&mut endpoint).await {
-                tracing::debug!(%error, store = %self.store, "link");
+        match &self.route {
+            ReplicaRoute::Unix(path) => while self.pause_after(self.serve_local(path).await).await {},
+            ReplicaRoute::Quic { addresses, fingerprint } => {
+                let dialer = Dialer::new(addresses, *fingerprint, self.pacing.clone());
+                while self.pause_after(self.serve_remote(&dialer).await).await {}
             }
-            tokio::time::sleep(RECONNECT).await;
         }
     }
 
-    async fn connect_once(&self, endpoint: &mut Option<ClientEndpoint>) -> io::Result<()> {
-        match &self.route {
-            ReplicaRoute::Unix(path) => {
-                let stream = tokio::time::timeout(CONNECT_TIMEOUT, UnixStream::connect(path)).await??;
-                SockRef::from(&stream).set_send_buffer_size(SEND_BUFFER_BYTES)?;
-                let (read, write) = tokio::io::split(QuietStream::try_from(stream)?);
-                self.converse(Buffered::new(read), write).await
-            }
-            ReplicaRoute::Quic { address, fingerprint } => {
-                if endpoint.is_none() {
-                    *endpoint = Some(ClientEndpoint::new(address.is_ipv6(), self.pacing.clone())?);
+    /// Waits after a connection has ended, and returns whether the volume is still open.
+    async fn pause_after(&self, result: io::Result<()>) -> bool {
+        if let Err(error) = result {
+            tracing::debug!(%error, store = %self.store, "link");
+        }
+        tokio::time::sleep(RECONNECT).await;
+        !self.events.is_closed()
+    }
+
+    async fn serve_local(&self, path: &Path) -> io::Result<()> {
+        let stream = tokio::time::timeout(CONNECT_TIMEOUT, UnixStream::connect(path)).await??;
+        SockRef::from(&stream).set_send_buffer_size(SEND_BUFFER_BYTES)?;
+        let (read, write) = tokio::io::split(QuietStream::try_from(stream)?);
+        self.converse(Buffered::new(read), write).await
+    }
+
+    async fn serve_remote(&self, dialer: &Dialer<'_>) -> io::Result<()> {
+        let mut connection = dialer.connect().await?;
+        loop {
+            let (write, read) = connection.open_bi().await.map_err(io::Error::other)?;
+            let mut conversation = std::pin::pin!(self.converse(StreamReader::new(read), write));
+            let next = tokio::select! {
+                result = &mut conversation => {
+                    connection.close(0_u32.into(), b"done");
+                    return result;
                 }
-                let client = endpoint.as_ref().expect("made above");
-                let connecting =
-                    tokio::time::timeout(CONNECT_TIMEOUT, client.connect(*address, *fingerprint));
-                let connection = connecting.await?.map_err(io::Error::other)?;
-                let (write, read) = connection.open_bi().await.map_err(io::Error::other)?;
-                let result = self.converse(StreamReader::new(read), write).await;
-                connection.close(0_u32.into(), b"done");
-                result
-            }
+                next = dialer.replacement(&connection) => next,
+            };
+            tracing::warn!(store = %self.store, address = %next.remote_address(), "changing the link to a replica");
+            std::mem::replace(&mut connection, next).close(0_u32.into(), b"done");
+            // It fails at once, and reports the end of its connection.
+            drop(conversation.await);
         }
     }
 

@@ -10,6 +10,7 @@
 
 mod config;
 pub(crate) mod core;
+mod dialer;
 mod export;
 mod faults;
 mod features;

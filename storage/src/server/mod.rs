@@ -184,15 +184,20 @@ impl ReplicaServer {
     }
 
     /// Makes all stores served by `port` reachable at an additional UDP address. `self` must be the first of those
-    /// stores.
+    /// stores. Cancelling the returned token closes the address.
     ///
     /// # Errors
     /// Fails if the address can't be bound.
-    pub fn serve_also_at(&self, port: &ReplicaPort, udp: SocketAddr) -> Result<(), StoreError> {
+    pub fn serve_also_at(
+        &self,
+        port: &ReplicaPort,
+        udp: SocketAddr,
+    ) -> Result<CancellationToken, StoreError> {
         let _on_the_thread = self.shared.thread.handle().enter();
         let failed =
             |error: io::Error| StoreError::Serve { address: udp.to_string(), cause: error.to_string() };
-        port.listen_also_at(self, udp).map(drop).map_err(failed)
+        let end = self.shared.shutdown.child_token();
+        port.listen_also_at(self, udp, &end).map(|_| end).map_err(failed)
     }
 
     /// Serves this store's replicas to local owners on a Unix socket, until `shutdown` is called.

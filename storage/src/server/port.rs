@@ -21,6 +21,7 @@ use std::fmt;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::{Arc, PoisonError, RwLock};
+use tokio_util::sync::CancellationToken;
 
 /// A cloneable handle to a host's shared UDP port. The port is released when the first store shuts down.
 #[derive(Clone)]
@@ -84,7 +85,11 @@ impl ReplicaPort {
     /// thread.
     pub(super) fn listen(first: &ReplicaServer, address: SocketAddr) -> io::Result<Self> {
         let stores = Arc::new(Stores(RwLock::new(vec![ServedStore::new(first)?])));
-        let address = Self { address, stores: stores.clone() }.listen_also_at(first, address)?;
+        let address = Self { address, stores: stores.clone() }.listen_also_at(
+            first,
+            address,
+            &first.shared.shutdown,
+        )?;
         Ok(Self { address, stores })
     }
 
@@ -94,6 +99,7 @@ impl ReplicaPort {
         &self,
         first: &ReplicaServer,
         mut address: SocketAddr,
+        end: &CancellationToken,
     ) -> io::Result<SocketAddr> {
         let shared = &first.shared;
         let sockets = quic::server_sockets(address, shared.thread.handle().metrics().num_workers())?;
@@ -101,7 +107,7 @@ impl ReplicaPort {
             sockets.into_iter().map(|socket| quic::listen(socket, self.stores.clone(), &shared.tasks));
         for endpoint in endpoints.collect::<io::Result<Vec<_>>>()? {
             address = endpoint.local_addr()?;
-            shared.tasks.spawn(self.clone().accept(endpoint, shared.clone()));
+            shared.tasks.spawn(self.clone().accept(endpoint, shared.clone(), end.clone()));
         }
         Ok(address)
     }
@@ -143,10 +149,10 @@ impl ReplicaPort {
         drop(ended);
     }
 
-    async fn accept(self, endpoint: quinn::Endpoint, first: Arc<Shared>) {
+    async fn accept(self, endpoint: quinn::Endpoint, first: Arc<Shared>, end: CancellationToken) {
         loop {
             let incoming = tokio::select! {
-                () = first.shutdown.cancelled() => break,
+                () = end.cancelled() => break,
                 incoming = endpoint.accept() => incoming,
             };
             let Some(incoming) = incoming else { break };

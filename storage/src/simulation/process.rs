@@ -131,7 +131,7 @@ impl World {
                 ReplicaRoute::Unix(PathBuf::new())
             } else {
                 let address = SocketAddr::from((Ipv4Addr::LOCALHOST, 1));
-                ReplicaRoute::Quic { address, fingerprint: CertificateFingerprint([0; 32]) }
+                ReplicaRoute::Quic { addresses: vec![address], fingerprint: CertificateFingerprint([0; 32]) }
             };
             let member = self.pool.isr.iter().find(|member| member.store == store);
             ReplicaEndpoint { store, route, isr: member.map(|member| member.incarnation.clone()) }

@@ -10,6 +10,7 @@ import { Note, Records } from "../ui/Records.tsx";
 import { Bar, State } from "../ui/State.tsx";
 import { FailurePlan } from "./host/FailurePlan.tsx";
 import { JoinTokens } from "./host/JoinTokens.tsx";
+import { Links } from "./host/Links.tsx";
 import { AddHost } from "./parts/AddHost.tsx";
 import { ObjectLink } from "./parts/Link.tsx";
 import { sumOf, Totals, Usage } from "./parts/Totals.tsx";
@@ -129,6 +130,7 @@ export default function Hosts() {
           empty="No hosts."
         />
       </section>
+      <Links hosts={hosts} />
       <div className="two">
         {may("PoolService/HaPlan") && hosts.filter(isUp).length > 1 && (
           <section>

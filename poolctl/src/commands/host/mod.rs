@@ -2,6 +2,7 @@
 
 mod check;
 pub(crate) mod disk;
+mod link;
 mod stop;
 mod system;
 mod token;
@@ -41,6 +42,9 @@ pub enum HostCommand {
     /// Manage join tokens
     #[command(subcommand)]
     Token(TokenCommand),
+    /// Manage redundant links between the hosts
+    #[command(subcommand)]
+    Link(link::LinkCommand),
     /// List hosts
     List {
         #[command(flatten)]
@@ -179,6 +183,7 @@ pub enum HostCommand {
 /// Fails if the pool rejects the request or the awaited task fails.
 pub async fn run(command: HostCommand, session: &mut Session) -> Result<(), Failure> {
     match command {
+        HostCommand::Link(command) => link::run(command, session).await,
         HostCommand::Token(command) => token::run(command, session).await,
         HostCommand::List { labels, state } => {
             let mut hosts =

@@ -88,6 +88,7 @@ pub(super) const PUBLIC: &[(&str, Methods)] = &[
             ("Drain", OPERATE),
             ("Restore", OPERATE),
             ("ConfirmDead", OPERATE),
+            ("SetLink", ADMIN),
             ("RecoverVms", OPERATE),
             ("PlanDrain", VIEW),
             ("PlanStop", VIEW),

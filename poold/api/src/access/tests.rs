@@ -85,6 +85,7 @@ fn each_role_may_do_what_its_name_says_and_no_more() {
             || ["Backup", "Audit", "RotateCa", "FinishCa"].contains(&method.as_str())
             || [
                 "pool.v1.PoolService/Set",
+                "pool.v1.HostService/SetLink",
                 "pool.v1.TemplateService/Fetch",
                 "pool.v1.TemplateService/Update",
                 "pool.v1.TemplateService/Set",

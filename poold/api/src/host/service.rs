@@ -467,6 +467,23 @@ impl HostService for HostApi {
         self.change_maintenance(request, |host| HostCommand::RecoverGuests { host }.into()).await
     }
 
+    async fn set_link(
+        &self,
+        request: Request<v1::SetLinkRequest>,
+    ) -> Result<Response<v1::ListHostsResponse>, Status> {
+        let principal = require_user(&request)?;
+        let v1::SetLinkRequest { meta, name, addresses: texts } = request.into_inner();
+        let (state, mut addresses) = (self.read().await?, std::collections::BTreeMap::new());
+        for (host, text) in texts {
+            let ip = (!text.is_empty()).then(|| text.parse()).transpose();
+            let ip = ip.map_err(|_| Status::invalid_argument(format!("`{text}` is not an IP address")))?;
+            addresses.insert(views::found(state.resolve_host(&host))?.id, ip);
+        }
+        let command = HostCommand::SetLink { name, addresses }.into();
+        let (_, state) = crate::change(&self.consensus, &principal, meta.as_ref(), command).await?;
+        Ok(Response::new(self.views.list(&state)))
+    }
+
     async fn confirm_dead(
         &self,
         request: Request<v1::HostChangeRequest>,

@@ -2,6 +2,7 @@
 
 use crate::web;
 use pool_state::scope::HIDDEN;
+use pool_state::state::Link;
 use pool_state::state::{Host, HostState, QemuSupport};
 use pool_state::{PoolState, Reserved};
 use poold_core::consensus::Consensus;
@@ -67,6 +68,7 @@ impl HostViews {
             huge_memory_reserved_bytes: reserved.huge_memory.0,
             problem: problem(state, host),
             witness: host.is_witness(),
+            links: links(state, host),
             unmanaged: state.unmanaged_vms(host.id).next().is_some(),
             disks: state.stores_of(host.id).map(|store| store.name()).collect(),
             storage_address: host.storage_address().to_owned(),
@@ -139,4 +141,32 @@ pub fn add_metrics(view: &mut v1::Host, figures: &BTreeMap<HostId, AgentFigures>
     view.web_fingerprint.clone_from(&figures.web_fingerprint);
     view.certificate_ends_ms = figures.certificate_ends_ms;
     view.volatile_disks.clone_from(&figures.volatile_disks);
+}
+
+fn links(state: &PoolState, host: &Host) -> Vec<v1::HostLink> {
+    let view = |link: Link<'_>| v1::HostLink {
+        name: link.name.to_owned(),
+        host: host.name.clone(),
+        address: link.address.to_string(),
+        ..Default::default()
+    };
+    let mut views: Vec<_> = state.links_of(host.id).into_iter().map(view).collect();
+    if views.len() == 1 || !state.is_responsive(host.id) {
+        return views;
+    }
+    let faults: Vec<_> = state.link_faults(host.id).collect();
+    for peer in state.members().filter(|peer| peer.id != host.id && state.is_responsive(peer.id)) {
+        let shared = state.links_to(host.id, peer.id);
+        for view in
+            views.iter_mut().filter(|view| shared.len() > 1 && shared.iter().any(|it| it.name == view.name))
+        {
+            let [tcp, udp] = [false, true].map(|is_udp| {
+                faults.iter().any(|it| it.peer == peer.id && it.link == view.name && it.is_udp == is_udp)
+            });
+            view.tcp_unreachable.extend(tcp.then(|| peer.name.clone()));
+            view.udp_unreachable.extend(udp.then(|| peer.name.clone()));
+            view.reachable.extend((!tcp && !udp).then(|| peer.name.clone()));
+        }
+    }
+    views
 }

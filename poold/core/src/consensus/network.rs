@@ -1,6 +1,7 @@
 //! openraft's network layer: sends Raft messages to other hosts over `RaftService`.
 
 use super::clients::HostClients;
+use super::clients::raft_client;
 use super::election::{CanLead, Electorate, PreVote};
 use super::step_down::LeaderHealth;
 use super::{TypeConfig, payload};
@@ -71,9 +72,9 @@ pub struct Peer {
 
 impl Electorate for HostClients {
     async fn would_vote(&self, voter: u64, address: &str, request: PreVote) -> Option<bool> {
-        let mut client = self.raft_at(HostId(voter), address).ok()?;
-        let bytes = postcard::to_stdvec(&request).ok()?;
-        let reply = client.pre_vote(RaftMessage { target: voter, payload: bytes }).await;
+        let message = &RaftMessage { target: voter, payload: postcard::to_stdvec(&request).ok()? };
+        let call = |channel| async move { raft_client(channel).pre_vote(message.clone()).await };
+        let reply = self.on_any_link(HostId(voter), address, call).await;
         // Hosts of release 0.1 don't implement pre-vote; count them as granting it, and let the real vote decide.
         let is_old = reply.as_ref().is_err_and(|status| status.code() == Code::Unimplemented);
         self.note_reachable(HostId(voter), reply.as_ref().err().filter(|_| !is_old));
@@ -84,9 +85,10 @@ impl Electorate for HostClients {
     }
 
     async fn can_lead(&self, voter: u64, address: &str, request: CanLead) -> bool {
-        let Ok(mut client) = self.raft_at(HostId(voter), address) else { return false };
         let Ok(bytes) = postcard::to_stdvec(&request) else { return false };
-        let reply = client.can_lead(RaftMessage { target: voter, payload: bytes }).await;
+        let message = &RaftMessage { target: voter, payload: bytes };
+        let call = |channel| async move { raft_client(channel).can_lead(message.clone()).await };
+        let reply = self.on_any_link(HostId(voter), address, call).await;
         reply.is_ok_and(|reply| payload(&reply.into_inner().payload).unwrap_or(false))
     }
 }
@@ -137,29 +139,33 @@ impl Peer {
     }
 }
 
+fn request(message: &RaftMessage, timeout: Duration) -> tonic::Request<RaftMessage> {
+    let mut request = tonic::Request::new(message.clone());
+    request.set_timeout(timeout);
+    request
+}
+
 impl RaftNetwork<TypeConfig> for Peer {
     async fn append_entries(
         &mut self,
         rpc: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
     ) -> RpcResult<AppendEntriesResponse<u64>> {
-        let peer = &*self;
+        let (peer, timeout) = (&*self, option.hard_ttl());
         let send = |rpc| async move {
-            let client = peer.clients.raft_at(HostId(peer.target), &peer.address);
-            let mut client = client.map_err(|error| Self::unreachable(&error))?;
-            let mut request = tonic::Request::new(peer.message(&rpc)?);
-            request.set_timeout(option.hard_ttl());
-            peer.answer(client.append(request).await).map_err(|error| *error)
+            let message = &peer.message(&rpc)?;
+            let call = |channel| async move { raft_client(channel).append(request(message, timeout)).await };
+            peer.answer(peer.clients.on_any_link(HostId(peer.target), &peer.address, call).await)
+                .map_err(|error| *error)
         };
         self.health.append(self.target, rpc, send).await
     }
 
     async fn vote(&mut self, rpc: VoteRequest<u64>, option: RPCOption) -> RpcResult<VoteResponse<u64>> {
-        let client = self.clients.raft_at(HostId(self.target), &self.address);
-        let mut client = client.map_err(|error| Self::unreachable(&error))?;
-        let mut request = tonic::Request::new(self.message(&rpc)?);
-        request.set_timeout(option.hard_ttl());
-        self.answer(client.vote(request).await).map_err(|error| *error)
+        let (message, timeout) = (&self.message(&rpc)?, option.hard_ttl());
+        let call = |channel| async move { raft_client(channel).vote(request(message, timeout)).await };
+        self.answer(self.clients.on_any_link(HostId(self.target), &self.address, call).await)
+            .map_err(|error| *error)
     }
 
     async fn full_snapshot(

@@ -11,6 +11,7 @@ use poold_core::reach::{Port, Protocol, Reach};
 use poold_core::{context::NodeContext, polling};
 use proto::{HostId, StoreId, VolumeId, v1::AgentReachRequest};
 use rand::seq::SliceRandom as _;
+use std::net::SocketAddr;
 use std::time::Duration;
 
 const INTERVAL: Duration = Duration::from_secs(3);
@@ -27,16 +28,23 @@ const PROMPT: Duration = Duration::from_millis(400);
 /// Number of random hosts that each round probes or asks.
 const PEERS_MAX: usize = 3;
 
+async fn any_answers(addresses: Vec<SocketAddr>) -> bool {
+    let probes = addresses.into_iter().map(|address| Port { protocol: Protocol::Udp, address }.reach());
+    probes
+        .collect::<stream::FuturesUnordered<_>>()
+        .any(|reach| std::future::ready(reach == Reach::Open))
+        .await
+}
+
 /// Returns whether the block stores of at least `needed` of `hosts` answer, as soon as that is known.
-async fn reaches(hosts: Vec<&Host>, needed: usize) -> bool {
-    let ports = hosts.iter().filter_map(|host| host.storage_address().parse().ok());
+async fn reaches(state: &PoolState, me: HostId, hosts: Vec<&Host>, needed: usize) -> bool {
     let mut probes: stream::FuturesUnordered<_> =
-        ports.map(|address| Port { protocol: Protocol::Udp, address }.reach()).collect();
+        hosts.iter().map(|host| any_answers(state.storage_addresses(me, host))).collect();
     let mut open = 0;
     while open < needed
-        && let Some(reach) = probes.next().await
+        && let Some(answers) = probes.next().await
     {
-        open += usize::from(reach == Reach::Open);
+        open += usize::from(answers);
     }
     open >= needed
 }
@@ -53,8 +61,8 @@ pub async fn may_evict(state: &PoolState, me: HostId, volume: VolumeId, store: S
         volume.replicas.iter().filter(|it| **it != store).filter_map(|it| Some(state.store(*it)?.host));
     let (local, remote): (Vec<&Host>, Vec<&Host>) = others.partition(|host| host.id == me);
     tokio::select! {
-        true = reaches(remote, volume.min_isr().saturating_sub(local.len())) => true,
-        true = reaches(vec![victim.host], 1) => true,
+        true = reaches(state, me, remote, volume.min_isr().saturating_sub(local.len())) => true,
+        true = reaches(state, me, vec![victim.host], 1) => true,
         else => false,
     }
 }
@@ -62,7 +70,7 @@ pub async fn may_evict(state: &PoolState, me: HostId, volume: VolumeId, store: S
 /// Returns whether the block store of another host answers without delay.
 pub async fn answers_promptly(state: &PoolState, me: HostId, store: StoreId) -> bool {
     let Some(store) = state.store(store).filter(|it| it.is_up() && it.host.id != me) else { return false };
-    tokio::time::timeout(PROMPT, reaches(vec![store.host], 1)).await == Ok(true)
+    tokio::time::timeout(PROMPT, reaches(state, me, vec![store.host], 1)).await == Ok(true)
 }
 
 /// Returns the name of a volume that a process on the host `me` could not activate for that reason.
@@ -106,17 +114,19 @@ async fn is_cut_off(context: &NodeContext, state: &PoolState) -> bool {
     let mut peers: Vec<&Host> = state.members().filter(is_peer).collect();
     peers.shuffle(&mut rand::rng());
     let some = peers[..peers.len().min(PEERS_MAX)].to_vec();
-    if peers.len() < 2 || reaches(some.clone(), 1).await {
+    if peers.len() < 2 || reaches(state, context.host, some.clone(), 1).await {
         return false;
     }
     let asked: Vec<_> = some.iter().map(|peer| peer_reaches_another(context, peer.id, &peers)).collect();
-    let (reaches_any, answers) = tokio::join!(reaches(peers.clone(), 1), futures::future::join_all(asked));
+    let (reaches_any, answers) =
+        tokio::join!(reaches(state, context.host, peers.clone(), 1), futures::future::join_all(asked));
     !reaches_any && answers.contains(&true)
 }
 
 async fn peer_reaches_another(context: &NodeContext, peer: HostId, all: &[&Host]) -> bool {
-    let udp: Vec<String> =
-        all.iter().filter(|it| it.id != peer).map(|it| it.storage_address().to_owned()).collect();
+    let state = context.consensus.local();
+    let addresses = all.iter().filter(|it| it.id != peer).map(|it| state.working_storage_address(peer, it));
+    let udp: Vec<String> = addresses.collect();
     let count = udp.len();
     let Ok(mut agent) = context.clients.agent(peer) else { return false };
     let probed =

@@ -1,6 +1,7 @@
 //! Lease client: renews this host's lease and forwards its deadline to the VM processes.
 
 use super::leader::Grant;
+use proto::v1::lease_service_client::LeaseServiceClient;
 
 use super::{LeaderHandle, fencing};
 use crate::supervisor::{ProcessKey, ProcessStatus, ProcessView, Supervisor};
@@ -165,7 +166,9 @@ async fn renew(
         return Some(LeaseGrant { ttl_ms, lease_ms, applied: 0 });
     }
     let sent = boottime();
-    match context.clients.lease(leading).ok()?.renew(request).await {
+    let request = &request;
+    let call = |channel| async move { LeaseServiceClient::new(channel).renew(request.clone()).await };
+    match context.clients.on_any_link(leading, "", call).await {
         Ok(response) => {
             let RenewLeaseResponse { ttl_ms, lease_ms, applied_index: applied, pool_ms, .. } =
                 response.into_inner();

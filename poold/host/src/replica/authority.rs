@@ -7,6 +7,7 @@ use poold_core::consensus::{ProposeError, ProposeMeta, ReadError};
 use poold_core::context::NodeContext;
 use poold_core::sync::lock;
 use proto::v1::RenewGuestRequest;
+use proto::v1::lease_service_client::LeaseServiceClient;
 use proto::{Epoch, StoreId, VolumeId};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -135,8 +136,9 @@ impl Authority for PoolAuthority {
             RenewGuestRequest { volume_id: volume.0, volume_epoch: epoch.0, process_epoch: process.0 };
         let consensus = self.context.consensus.clone();
         let renewed = self.runtime.spawn(async move {
-            let mut client = consensus.clients().lease(consensus.leader()?).ok()?;
-            let answer = tokio::time::timeout(RENEW_TIMEOUT, client.renew_guest(request))
+            let (clients, leader) = (consensus.clients(), consensus.leader()?);
+            let call = |channel| async move { LeaseServiceClient::new(channel).renew_guest(request).await };
+            let answer = tokio::time::timeout(RENEW_TIMEOUT, clients.on_any_link(leader, "", call))
                 .await
                 .ok()?
                 .ok()?

@@ -153,6 +153,22 @@ impl Replica {
         }
     }
 
+    /// Serves the stores on all of the host's links until the node stops.
+    pub fn links(&self) -> impl Future<Output = ()> + Send + use<> {
+        let Self { context, opening, .. } = self.clone();
+        async move {
+            let Ok((server, port)) = opening.await else { return };
+            let listen = |address| match context.storage_address == Some(address) {
+                true => Ok(None),
+                false => server.serve_also_at(&port, address).map(|end| Some(end.drop_guard())),
+            };
+            context
+                .shutdown
+                .run_until_cancelled(poold_core::listeners::maintain(&context.consensus, listen))
+                .await;
+        }
+    }
+
     /// Serves the host's additional disks until the node stops.
     pub fn disks(&self) -> impl Future<Output = ()> + Send + use<> {
         let Self { context, boot_id, stores, handovers, opening, .. } = self.clone();

@@ -192,11 +192,13 @@ impl Machine {
         &self,
         migration: MigrationId,
         source: CertificateFingerprint,
+        paths: Vec<v1::MigrationPath>,
     ) -> Result<v1::PrepareIncomingResponse, MachineError> {
         let mut client = self.client.clone();
         let request = v1::PrepareIncomingRequest {
             migration_id: migration.0,
             source_certificate_sha256: source.0.to_vec(),
+            paths,
             prove_memory: true,
         };
         self.call("PrepareIncoming", OPEN_TIMEOUT, client.prepare_incoming(request)).await

@@ -271,7 +271,8 @@ fn replica(state: &PoolState, volume: &Volume, id: StoreId, me: HostId) -> Optio
     let isr_incarnation = volume.isr_member(id).map(|member| member.incarnation.0.clone());
     Some(ReplicaEndpoint {
         host_id: id.0,
-        address: if is_here { String::new() } else { store.host.storage_address().to_owned() },
+        address: if is_here { String::new() } else { state.working_storage_address(me, store.host) },
+        addresses: state.storage_addresses(me, store.host).iter().map(ToString::to_string).collect(),
         isr_incarnation: isr_incarnation.unwrap_or_default(),
         certificate_sha256: fingerprint.0.to_vec(),
         socket: store.disk.filter(|_| is_here).map(|disk| socket_name(disk.id)).unwrap_or_default(),

@@ -15,6 +15,7 @@ use pool_state::{
 use poold_core::{config::MemoryProof, consensus::ProposeError, context::ReportError};
 use proto::CpuFeatures;
 use proto::v1::{MigrationOutcomeRequest, ProcessorFeatures, StartOutgoingRequest, TakeBackRequest};
+use proto::{HostId, v1::MigrationPath};
 use proto::{process::HandoverPhase, v1::VolumeSequence};
 
 /// The pool's decision on a migration.
@@ -72,7 +73,9 @@ impl Executor {
         let machine = self.spawn(state, &workload, key, kept).await?;
         self.configure(state, &workload, key, &machine, files).await?;
         self.lease.pass_on(&self.context, &self.supervisor, key).await;
-        let answer = machine.prepare_incoming(migration.id, source).await?;
+        let answer = machine
+            .prepare_incoming(migration.id, source, paths(state, migration.target, migration.source))
+            .await?;
         self.offer_handover(state, migration).await;
         self.supervisor.poke(key);
         let fingerprint =
@@ -93,6 +96,7 @@ impl Executor {
         let request = StartOutgoingRequest {
             migration_id: migration.id.0,
             address: endpoint.address.clone(),
+            paths: paths(state, migration.source, migration.target),
             target_certificate_sha256: endpoint.fingerprint.0.to_vec(),
             policy: migration.options.policy.as_str().to_owned(),
             bandwidth_bytes_per_s: migration.options.bandwidth_bytes_per_s,
@@ -219,4 +223,11 @@ impl Executor {
 fn migrating_workload<'a>(state: &'a PoolState, migration: &Migration) -> Result<Workload<'a>, ActionError> {
     let workload = state.workload(Subject::Vm(migration.vm));
     workload.ok_or(ActionError::NotPlaced { key: migration.target_key() })
+}
+
+fn paths(state: &PoolState, me: HostId, peer: HostId) -> Vec<MigrationPath> {
+    let paths = state.migration_paths(me, peer).into_iter();
+    paths
+        .map(|(local, remote)| MigrationPath { local: local.to_string(), remote: remote.to_string() })
+        .collect()
 }

@@ -7,6 +7,7 @@ use crate::{
     plural::listed,
     state::{AlertKind, HaPolicy, Host, HostMaintenance, Impairment, PoolState},
 };
+use std::collections::BTreeMap;
 use std::collections::BTreeSet;
 
 /// Returns the alert condition for a host that was declared down. `now_ms` is Unix time.
@@ -69,6 +70,18 @@ pub(super) fn of_unmanaged(state: &PoolState, host: &Host) -> Option<Condition> 
     let message = format!("its daemon does not respond; still running: {}", listed(&names));
     (!names.is_empty())
         .then(|| Condition::new(AlertKind::HostUnmanaged, host.id, format!("host {}", host.name), message))
+}
+
+pub(super) fn of_links(state: &PoolState) -> impl Iterator<Item = Condition> {
+    let mut broken: BTreeMap<&str, BTreeSet<String>> = BTreeMap::new();
+    for (host, fault) in state.members().flat_map(|host| state.link_faults(host.id).map(|it| (host.id, it))) {
+        let pair = [host.min(fault.peer), host.max(fault.peer)].map(|id| state.host_name(id));
+        broken.entry(&fault.link).or_default().insert(pair.join(" and "));
+    }
+    broken.into_iter().map(|(link, pairs)| {
+        let message = format!("it is down between {}", listed(&Vec::from_iter(pairs)));
+        Condition::new(AlertKind::LinkDown, link, format!("link {link}"), message)
+    })
 }
 
 #[cfg(test)]

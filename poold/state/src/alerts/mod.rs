@@ -134,6 +134,7 @@ fn of_hosts(state: &PoolState, view: &AlertView) -> Vec<Condition> {
     let mut found: Vec<Condition> =
         lost.filter_map(|host| hosts::of_lost_host(state, host, view.now_ms)).collect();
     found.extend(hosts::of_impairments(state));
+    found.extend(hosts::of_links(state));
     found.extend(state.members().filter_map(|host| hosts::of_unmanaged(state, host)));
     let pool = format!("pool {}", state.settings.name);
     if state.settings.ha_braked {

@@ -50,7 +50,7 @@ const fn rule(
 use Severity::{Critical, Warning};
 
 /// All alert rules, in the order of the [`AlertKind`] variants.
-pub const RULES: [Rule; 30] = [
+pub const RULES: [Rule; 31] = [
     rule(
         AlertKind::NoQuorum,
         "no-quorum",
@@ -260,6 +260,13 @@ pub const RULES: [Rule; 30] = [
         (Critical, 10),
         "a host's daemon does not respond, but its VMs still run",
         "start poold there, or restart its VMs elsewhere with `poolctl ha recover NAME`",
+    ),
+    rule(
+        AlertKind::LinkDown,
+        "link-down",
+        (Warning, 0),
+        "hosts don't reach each other on one of their links, so their traffic uses another",
+        "`poolctl host link list`; check the cable, the switch and the firewall of that link",
     ),
 ];
 

@@ -1,11 +1,13 @@
 //! Commands for hosts: membership, maintenance and status reports.
 
+use crate::state::LinkFault;
 use crate::{
     form::is_default,
     state::{CertificateFingerprint, Copies, HostAddresses, Impairment, QemuSupport, StoreSpace},
 };
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
+use std::{collections::BTreeSet, net::IpAddr};
 use types::{ByteCount, HostCpu, HostId, Incarnation};
 use types::{Epoch, VmId};
 
@@ -111,6 +113,10 @@ pub enum HostCommand {
     EndGuestLeases { vms: BTreeMap<VmId, u64> },
     /// Stops renewing the guest leases on an unmanaged host, so that its VMs restart elsewhere.
     RecoverGuests { host: HostId },
+    /// Sets the addresses of hosts on a link. `None` takes a host off it.
+    SetLink { name: String, addresses: BTreeMap<HostId, Option<IpAddr>> },
+    /// Reports which peers a host does not reach on which link.
+    SetLinkFaults { host: HostId, faults: BTreeSet<LinkFault> },
 }
 
 /// The properties that a host reports when it joins.

@@ -154,7 +154,12 @@ impl VolumesDigest {
             }
             for store in volume.replicas.iter().filter_map(|id| state.store(*id)) {
                 part(&store.id().0.to_le_bytes());
-                part(store.host.storage_address().as_bytes());
+                let owner = volume.owner.map_or(store.host.id, |owner| owner.host);
+                part(state.working_storage_address(owner, store.host).as_bytes());
+                state
+                    .storage_addresses(owner, store.host)
+                    .iter()
+                    .for_each(|it| part(it.to_string().as_bytes()));
                 part(store.incarnation().map_or("", |incarnation| &incarnation.0).as_bytes());
                 part(&store.fingerprint().map_or([0; 32], |fingerprint| fingerprint.0));
             }

@@ -88,6 +88,9 @@ pub enum ClusterRejection {
     /// The daemon of a host is silent, but a VM there holds a guest lease.
     #[error("vm {vm} still runs on host {host}, whose daemon does not respond")]
     HostUnmanaged { host: String, vm: String },
+    /// A link can't be changed as requested.
+    #[error("link {link}: {cause}")]
+    BadLink { link: String, cause: String },
 }
 
 impl ClusterRejection {
@@ -107,6 +110,7 @@ impl ClusterRejection {
             // For compatibility, an empty label has the same reason code as any other label of invalid length.
             Self::EmptyLabel { .. } => "OUT_OF_RANGE",
             Self::JoinedLabels { .. } => "JOINED_LABELS",
+            Self::BadLink { .. } => "BAD_LINK",
             Self::HostUnmanaged { .. } => "HOST_UNMANAGED",
         }
     }
@@ -131,6 +135,7 @@ impl ClusterRejection {
         match self {
             Self::NotEmpty { cluster, .. } => format!("cluster {cluster}"),
             Self::IsDefault => "cluster default".into(),
+            Self::BadLink { link, .. } => format!("link {link}"),
             Self::HostUnmanaged { host, .. } => format!("host {host}"),
             Self::CpuUnknown { host }
             | Self::CpuLacks { host, .. }
@@ -173,6 +178,7 @@ impl ClusterRejection {
                 format!("write `zone={other}` for the same zone, or choose a clearly different name")
             }
             Self::NotTheZone { .. } => "write `zone=NAME`".into(),
+            Self::BadLink { .. } => "`poolctl host link list` shows the links and their addresses".into(),
             Self::HostUnmanaged { host, .. } => {
                 format!("start poold there, or run `poolctl ha recover {host}`")
             }

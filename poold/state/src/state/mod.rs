@@ -49,6 +49,7 @@ pub use damage::Damage;
 pub use event::{Event, EventKind, EventLog};
 pub use host::disk::{DiskProblem, HostDisk, Store};
 pub use host::health::{GuestLease, Impairment, Unfenced};
+pub use host::link::{HostLinks, Link, LinkFault};
 pub use host::qemu::{LibtpmsRelease, QemuSupport};
 pub use host::record::{
     DiskMaintenance, FIRST_HOST, Host, HostAddresses, HostMaintenance, Silence, StartCountedBy, StoreSpace,
@@ -232,6 +233,8 @@ pub struct PoolState {
     pub pending_recovery_time: Option<crate::timing::PendingRecoveryTime>,
     #[serde(default, skip_serializing_if = "is_default")]
     pub guest_leases: Table<VmId, GuestLease>,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub links: Table<HostId, HostLinks>,
 }
 
 crate::declare_thread_safe!(PoolState);

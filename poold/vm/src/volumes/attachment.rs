@@ -49,7 +49,7 @@ enum ReplicaLocation {
         socket: Option<String>,
     },
     Elsewhere {
-        address: SocketAddr,
+        addresses: Vec<SocketAddr>,
         fingerprint: CertificateFingerprint,
     },
 }
@@ -112,8 +112,8 @@ impl Attachment {
                 ReplicaLocation::Here { socket: Some(name) } => {
                     ReplicaRoute::Unix(replica_socket.with_file_name(name))
                 }
-                ReplicaLocation::Elsewhere { address, fingerprint } => {
-                    ReplicaRoute::Quic { address: *address, fingerprint: *fingerprint }
+                ReplicaLocation::Elsewhere { addresses, fingerprint } => {
+                    ReplicaRoute::Quic { addresses: addresses.clone(), fingerprint: *fingerprint }
                 }
             },
             isr: replica.isr.clone(),
@@ -141,13 +141,18 @@ impl Replica {
         let place = if message.address.is_empty() {
             ReplicaLocation::Here { socket: socket(&message.socket)? }
         } else {
-            let address = message.address.parse().map_err(|_| Refusal::Invalid {
-                field: "volumes.replicas.address",
-                problem: format!("`{}` of {store} is not of the form IP:PORT", message.address),
-            })?;
+            let parse = |text: &String| {
+                text.parse().map_err(|_| Refusal::Invalid {
+                    field: "volumes.replicas.address",
+                    problem: format!("`{text}` of {store} is not of the form IP:PORT"),
+                })
+            };
+            let texts =
+                message.addresses.iter().chain(message.addresses.is_empty().then_some(&message.address));
+            let addresses = texts.map(parse).collect::<Result<_, _>>()?;
             let fingerprint =
                 fingerprint("volumes.replicas.certificate_sha256", &message.certificate_sha256)?;
-            ReplicaLocation::Elsewhere { address, fingerprint }
+            ReplicaLocation::Elsewhere { addresses, fingerprint }
         };
         let isr = (!incarnation.is_empty()).then(|| Incarnation(incarnation.clone()));
         Ok(Self { store, location: place, isr })
@@ -180,7 +185,7 @@ pub fn fixture(volume: u64) -> v1::VolumeAttachment {
         address: address.to_owned(),
         isr_incarnation: incarnation.to_owned(),
         certificate_sha256: vec![9; 32],
-        socket: String::new(),
+        ..Default::default()
     };
     v1::VolumeAttachment {
         volume_id: volume,
@@ -212,10 +217,10 @@ mod tests {
             matches!(&config.replicas[0].route, ReplicaRoute::Unix(path) if path.ends_with("replica.sock"))
         );
         assert_eq!(config.replicas[0].isr, Some(Incarnation("life-1".to_owned())));
-        let ReplicaRoute::Quic { address, fingerprint } = &config.replicas[1].route else {
+        let ReplicaRoute::Quic { addresses, fingerprint } = &config.replicas[1].route else {
             panic!("the remote replica has a local route");
         };
-        assert_eq!((address.to_string().as_str(), fingerprint.0), ("10.0.0.2:7100", [9; 32]));
+        assert_eq!((addresses[0].to_string().as_str(), fingerprint.0), ("10.0.0.2:7100", [9; 32]));
         assert_eq!(config.replicas[1].isr, None);
         let starts: Vec<_> = config.epoch_history.iter().map(|start| start.start).collect();
         assert_eq!(starts, [Some(Sequence(8)), None]);

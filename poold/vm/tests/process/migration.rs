@@ -81,6 +81,7 @@ pub async fn prepare_as(
         migration_id,
         source_certificate_sha256: source.status().await.certificate_sha256,
         prove_memory: true,
+        paths: Vec::new(),
     };
     let endpoint = target.client.clone().prepare_incoming(request.clone()).await.unwrap().into_inner();
     let again = target.client.clone().prepare_incoming(request).await.unwrap().into_inner();
@@ -94,6 +95,7 @@ pub async fn prepare_as(
         bandwidth_bytes_per_s: 0,
         downtime_ms: 300,
         prove_memory: true,
+        paths: Vec::new(),
         prove_all_memory: true,
         connections: 1,
         target_cpu: None,

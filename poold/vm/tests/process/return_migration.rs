@@ -65,6 +65,7 @@ async fn wait_for_guest(
         migration_id,
         source_certificate_sha256: pair.target.status().await.certificate_sha256,
         prove_memory: true,
+        paths: Vec::new(),
     };
     let endpoint = back.client.clone().prepare_incoming(request).await.unwrap().into_inner();
     let outgoing = v1::StartOutgoingRequest {

@@ -182,7 +182,7 @@ impl Cluster {
             } else {
                 let cert = std::fs::read(self.dir.path().join(format!("{index}/cert.pem"))).unwrap();
                 let fingerprint = crate::server::fingerprint_of_pem(&cert).unwrap();
-                ReplicaRoute::Quic { address: self.addresses[index], fingerprint }
+                ReplicaRoute::Quic { addresses: vec![self.addresses[index]], fingerprint }
             };
             let member = view.isr.iter().find(|member| member.store == store(index));
             ReplicaEndpoint {

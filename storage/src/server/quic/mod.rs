@@ -110,7 +110,7 @@ pub(super) fn listen(
     config.transport_config(Arc::new(transport::settings()));
     let tasks = tasks.clone();
     let spawn = Box::new(move |task| drop(tasks.spawn(task)));
-    sockets::endpoint(socket, Some(config), Pacing::default(), spawn)
+    sockets::endpoint(socket, Some(config), Pacing::default(), &[], spawn)
 }
 
 /// SHA-256 of a certificate.
@@ -149,7 +149,13 @@ impl ClientEndpoint {
         let socket = CLIENT_SOCKETS.take(Domain::for_address(any))?;
         socket.bind(&any.into())?;
         Ok(Self {
-            endpoint: sockets::endpoint(socket, None, pacing, Box::new(|task| drop(tokio::spawn(task))))?,
+            endpoint: sockets::endpoint(
+                socket,
+                None,
+                pacing,
+                &[],
+                Box::new(|task| drop(tokio::spawn(task))),
+            )?,
         })
     }
 

@@ -40,6 +40,8 @@ impl Change<'_> {
             HostCommand::BeginGuestLeases { vms } => self.begin_guest_leases(vms),
             HostCommand::EndGuestLeases { vms } => self.end_guest_leases(vms),
             HostCommand::RecoverGuests { host } => self.recover_guests(*host),
+            HostCommand::SetLink { name, addresses } => self.set_link(name, addresses),
+            HostCommand::SetLinkFaults { host, faults } => self.set_link_faults(*host, faults),
             HostCommand::SetWitness { host } => self.set_witness(*host),
             HostCommand::CountStart { host, start, attempt } => self.count_start(*host, *start, *attempt),
             HostCommand::SetHostAddresses { host, addresses } => self.set_host_addresses(*host, addresses),
@@ -72,6 +74,7 @@ pub(crate) fn host_feature(command: &HostCommand) -> Feature {
         HostCommand::BeginGuestLeases { .. }
         | HostCommand::EndGuestLeases { .. }
         | HostCommand::RecoverGuests { .. } => Feature::GuestLeases,
+        HostCommand::SetLink { .. } | HostCommand::SetLinkFaults { .. } => Feature::HostLinks,
         _ => Feature::Base,
     }
 }
@@ -90,6 +93,7 @@ pub(crate) fn describe_host(state: &PoolState, command: &HostCommand) -> Option<
         HostCommand::RestoreHost { host: id } => ("host.restore", host(state, *id)),
         HostCommand::ConfirmDead { host: id } => ("host.confirm-dead", host(state, *id)),
         HostCommand::RecoverGuests { host: id } => ("ha.recover", host(state, *id)),
+        HostCommand::SetLink { name, .. } => ("link.set", format!("link {name}")),
         _ => return None,
     })
 }

@@ -355,6 +355,7 @@ impl Change<'_> {
         }
         self.take_host_from_groups(id)?;
         self.state.unfenced.remove(&id);
+        self.state.links.remove(&id);
         self.state.silences.remove(&id);
         self.state.impairments.retain(|(host, _)| *host != id);
         let host = self.host_mut(id)?;

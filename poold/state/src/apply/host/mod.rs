@@ -6,6 +6,7 @@ mod fencing;
 mod guest_leases;
 mod impairments;
 mod join_tokens;
+mod links;
 mod maintenance;
 mod membership;
 mod removal;

@@ -71,6 +71,8 @@ pub enum AlertKind {
     Outage,
     /// Guests run on a host whose daemon is silent.
     HostUnmanaged,
+    /// Hosts that share several links do not reach each other on one of them.
+    LinkDown,
 }
 
 impl AlertKind {

@@ -2,5 +2,6 @@
 
 pub mod disk;
 pub mod health;
+pub mod link;
 pub mod qemu;
 pub mod record;

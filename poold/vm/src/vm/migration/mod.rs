@@ -1,6 +1,7 @@
 //! Both ends of a live migration.
 
 mod handover;
+mod paths;
 mod reclaim;
 pub(super) mod record;
 pub mod retained_memory;

@@ -52,6 +52,7 @@ impl Process {
             config = config.with_connections(connections_for(cores, vm.spec.vcpus as usize));
         }
         config.local_ip = vm.spec.migration_ip;
+        config.paths = super::paths::parse(&request.paths)?;
         let arrived_by = match &self.part {
             Some(MigrationRole::Incoming(incoming)) => Some(incoming.migration),
             Some(MigrationRole::Outgoing(_)) | None => None,

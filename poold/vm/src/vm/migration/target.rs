@@ -86,6 +86,7 @@ impl Process {
             migration: MigrationId(request.migration_id),
             vm: vm.spec.vm,
             listen_ip: vm.spec.migration_ip,
+            paths: super::paths::parse(&request.paths)?,
             listen_ports: vm.spec.migration_ports.clone(),
             source_fingerprint: source,
             rehash: Rehash::Incremental,

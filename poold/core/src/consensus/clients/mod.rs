@@ -10,6 +10,8 @@
 //! response on it. Raft and leases therefore never share a connection with data that a client reads, and no two clients
 //! share one.
 
+mod links;
+
 use super::relay::{self, CONNECT_TIMEOUT};
 use crate::identity::{HostIdentity, SharedIdentity, end_of_pem};
 use hyper_util::rt::TokioIo;
@@ -20,7 +22,6 @@ use proto::v1::agent_service_client::AgentServiceClient;
 use proto::v1::backup_agent_service_client::BackupAgentServiceClient;
 use proto::v1::check_agent_service_client::CheckAgentServiceClient;
 use proto::v1::host_system_service_client::HostSystemServiceClient;
-use proto::v1::lease_service_client::LeaseServiceClient;
 use proto::v1::raft_service_client::RaftServiceClient;
 use proto::v1::start_service_client::StartServiceClient;
 use rand::seq::IteratorRandom as _;
@@ -69,9 +70,8 @@ pub struct HostClients {
     shared: Arc<Shared>,
 }
 
-/// A cached channel, with the address and identity that it was created with.
+/// A cached channel, with the identity that it was created with.
 struct CachedChannel {
-    address: String,
     identity: Arc<HostIdentity>,
     channel: Channel,
 }
@@ -80,8 +80,10 @@ struct Shared {
     me: HostId,
     identity: SharedIdentity,
     state: watch::Receiver<Arc<PoolState>>,
-    channels: Mutex<HashMap<(HostId, Purpose), CachedChannel>>,
+    channels: Mutex<HashMap<(HostId, Purpose, String), CachedChannel>>,
     silent: Mutex<HashSet<HostId>>,
+    /// Addresses that have failed lately, and are tried last.
+    suspect: Mutex<HashSet<String>>,
     /// Hosts whose new addresses are not yet in the pool state.
     moved: Mutex<HashMap<HostId, AddressChange>>,
 }
@@ -99,7 +101,17 @@ impl HostClients {
     #[must_use]
     pub fn new(me: HostId, identity: SharedIdentity, state: watch::Receiver<Arc<PoolState>>) -> Self {
         let (channels, silent, moved) = (Mutex::default(), Mutex::default(), Mutex::default());
-        Self { shared: Arc::new(Shared { me, identity, state, channels, silent, moved }) }
+        Self {
+            shared: Arc::new(Shared {
+                me,
+                identity,
+                state,
+                channels,
+                silent,
+                moved,
+                suspect: Mutex::default(),
+            }),
+        }
     }
 
     /// Returns the fingerprint of the certificate that this host presents to browsers; empty if it has none yet.
@@ -115,7 +127,12 @@ impl HostClients {
         end_of_pem(&self.shared.identity.current().cert_pem).unwrap_or_default()
     }
 
+    /// Returns a host's address on the best link that works.
     pub(super) fn address(&self, host: HostId) -> Result<String, ClientError> {
+        Ok(self.addresses(host, self.main_address(host)?).swap_remove(0))
+    }
+
+    fn main_address(&self, host: HostId) -> Result<String, ClientError> {
         let state = self.shared.state.borrow().clone();
         let member = state.hosts.get(&host).ok_or(ClientError::UnknownHost { host })?;
         let moved = self.shared.moved.lock().unwrap_or_else(PoisonError::into_inner);
@@ -141,18 +158,23 @@ impl HostClients {
     fn cached_channel(&self, host: HostId, address: &str, purpose: Purpose) -> Result<Channel, ClientError> {
         let identity = self.shared.identity.current();
         let mut channels = self.shared.channels.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(known) = channels.get(&(host, purpose))
-            && known.address == address
+        let key = (host, purpose, address.to_owned());
+        if let Some(known) = channels.get(&key)
             && Arc::ptr_eq(&known.identity, &identity)
         {
             return Ok(known.channel.clone());
         }
+        let spares = self.spare_addresses(host);
+        let is_main = !spares.contains(&key.2);
         let channel = match purpose {
-            Purpose::Control => self.connect_control(host, address, &identity)?,
-            Purpose::Calls => Self::connect(host, address, &identity)?,
+            Purpose::Control if is_main => self.connect_control(host, address, &identity)?,
+            Purpose::Control | Purpose::Calls => Self::connect(host, address, &identity)?,
         };
-        let made = CachedChannel { address: address.to_owned(), identity, channel: channel.clone() };
-        channels.insert((host, purpose), made);
+        // Close the channels to former addresses.
+        let main = self.main_address(host).ok();
+        channels
+            .retain(|(other, _, at), _| *other != host || spares.contains(at) || main.as_ref() == Some(at));
+        channels.insert(key, CachedChannel { identity, channel: channel.clone() });
         Ok(channel)
     }
 
@@ -278,14 +300,6 @@ impl HostClients {
         Ok(BackupAgentServiceClient::new(channel))
     }
 
-    /// Returns a client for a host's lease service.
-    ///
-    /// # Errors
-    /// See [`agent`](Self::agent).
-    pub fn lease(&self, host: HostId) -> Result<LeaseServiceClient<Channel>, ClientError> {
-        Ok(LeaseServiceClient::new(self.cached_channel(host, &self.address(host)?, Purpose::Control)?))
-    }
-
     /// Returns a client for a host's Raft service.
     ///
     /// # Errors
@@ -301,15 +315,6 @@ impl HostClients {
     /// The address is unusable.
     pub fn starts_at(&self, host: HostId, address: &str) -> Result<StartServiceClient<Channel>, ClientError> {
         Ok(StartServiceClient::new(self.cached_channel(host, address, Purpose::Control)?))
-    }
-
-    /// Returns a Raft client for a host that may be in Raft's membership before it is in the applied state.
-    pub(super) fn raft_at(
-        &self,
-        host: HostId,
-        known: &str,
-    ) -> Result<RaftServiceClient<Channel>, ClientError> {
-        Ok(raft_client(self.cached_channel(host, &self.newest_address(host, known), Purpose::Control)?))
     }
 
     /// Returns a Raft client on a dedicated connection, for sending a state snapshot.
@@ -336,7 +341,7 @@ fn agent_client(channel: Channel) -> AgentServiceClient<Channel> {
 }
 
 /// Builds a Raft client whose message limit fits a full batch of log entries.
-fn raft_client(channel: Channel) -> RaftServiceClient<Channel> {
+pub(super) fn raft_client(channel: Channel) -> RaftServiceClient<Channel> {
     RaftServiceClient::new(channel)
         .max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX)
         .max_encoding_message_size(GRPC_MESSAGE_BYTES_MAX)
