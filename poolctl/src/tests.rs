@@ -575,6 +575,7 @@ fn groups_users_audit_and_plans() {
         v1::PlannedMove { vm: "a".into(), source: "h1".into(), target: "h2".into(), reason: "load".into() };
     assert_eq!(shape(&next), json!({"vm": "a", "source": "h1", "target": "h2", "reason": "load"}));
     let plan = v1::HaPlanResponse {
+        stalled_volumes: Vec::new(),
         vms: 3,
         unplaced: vec!["a".into()],
         worst: vec!["h1".into()],
@@ -587,7 +588,7 @@ fn groups_users_audit_and_plans() {
     assert_eq!(
         shape(&HaPlanView { fail: 1, plan }),
         json!({"fail": 1, "worst": ["h1"], "vms": 3, "unplaced": ["a"], "revision": 2, "reasons": ["full"],
-            "warnings": ["one voter"], "no_restart": ["b"], "loses_quorum": true})
+            "warnings": ["one voter"], "no_restart": ["b"], "stalled_volumes": [], "loses_quorum": true})
     );
     let answer = v1::VmExplanation {
         vm: "a".into(),

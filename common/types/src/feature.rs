@@ -168,6 +168,8 @@ pub enum Feature {
     GuestLeases,
     /// Hosts have several links, and report those that fail.
     HostLinks,
+    /// A group can keep its VMs in different zones.
+    ZoneRules,
 }
 
 impl Feature {
@@ -250,7 +252,8 @@ impl Feature {
             | Self::PartialDeliveries
             | Self::RecoveryTime
             | Self::GuestLeases
-            | Self::HostLinks => 7,
+            | Self::HostLinks
+            | Self::ZoneRules => 7,
         }
     }
 }

@@ -32,6 +32,7 @@ mod fixture;
 mod phases;
 mod queries;
 pub mod resolve;
+pub mod zones;
 
 pub mod alerts;
 pub mod capacity;

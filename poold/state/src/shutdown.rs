@@ -7,16 +7,13 @@ use types::HostId;
 /// Returns the reasons why `hosts` must not be switched off now, as sentences.
 #[must_use]
 pub fn obstacles(state: &PoolState, voters: &[HostId], hosts: &[HostId]) -> Vec<String> {
-    let is_unusable = |host: HostId, impairment| {
-        hosts.contains(&host) || !state.is_responsive(host) || state.is_impaired(host, impairment)
-    };
     let mut found = Vec::new();
     // No host votes in both halves of the joint configuration in which a sole voter hands over.
     if voters.is_empty() {
         found.push("the only vote is being handed over, and the quorum needs both hosts".to_owned());
     }
     let absent: Vec<HostId> =
-        voters.iter().copied().filter(|it| is_unusable(*it, Impairment::LogLags)).collect();
+        voters.iter().copied().filter(|it| is_unusable(state, hosts, *it, Impairment::LogLags)).collect();
     if hosts.iter().any(|host| voters.contains(host)) && !quorum::survives(state, voters, &absent) {
         let names: Vec<String> = absent.iter().map(|host| state.host_name(*host)).collect();
         found.push(format!(
@@ -26,13 +23,7 @@ pub fn obstacles(state: &PoolState, voters: &[HostId], hosts: &[HostId]) -> Vec<
             voters.len()
         ));
     }
-    let would_stall = |volume: &&Volume| {
-        let holders = || state.serving_members(volume).map(|member| state.host_of_store(member.store));
-        holders().any(|host| hosts.contains(&host))
-            && holders().filter(|host| !is_unusable(*host, Impairment::StorageCutOff)).count()
-                < volume.min_isr()
-    };
-    let names: Vec<&str> = state.listed_volumes().filter(would_stall).map(|it| it.name.as_str()).collect();
+    let names = stalled_volumes(state, hosts);
     if !names.is_empty() {
         found.push(format!(
             "these volumes would have too few in-sync replicas to accept writes: {}",
@@ -40,6 +31,21 @@ pub fn obstacles(state: &PoolState, voters: &[HostId], hosts: &[HostId]) -> Vec<
         ));
     }
     found
+}
+
+fn is_unusable(state: &PoolState, off: &[HostId], host: HostId, impairment: Impairment) -> bool {
+    off.contains(&host) || !state.is_responsive(host) || state.is_impaired(host, impairment)
+}
+
+/// Returns the names of the volumes that would accept no writes without `hosts`.
+pub fn stalled_volumes<'a>(state: &'a PoolState, hosts: &[HostId]) -> Vec<&'a str> {
+    let would_stall = |volume: &&Volume| {
+        let holders = || state.serving_members(volume).map(|member| state.host_of_store(member.store));
+        holders().any(|host| hosts.contains(&host))
+            && holders().filter(|host| !is_unusable(state, hosts, *host, Impairment::StorageCutOff)).count()
+                < volume.min_isr()
+    };
+    state.listed_volumes().filter(would_stall).map(|it| it.name.as_str()).collect()
 }
 
 #[cfg(test)]

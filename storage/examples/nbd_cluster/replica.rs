@@ -72,7 +72,10 @@ pub async fn start(dir: &Path, store: u64, size: ByteCount) -> Result<(Child, Re
     } else {
         ReplicaRoute::Quic { addresses: vec![address], fingerprint }
     };
-    Ok((child, ReplicaEndpoint { store: StoreId(store), route, isr: Some(incarnation) }))
+    Ok((
+        child,
+        ReplicaEndpoint { store: StoreId(store), in_second_zone: false, route, isr: Some(incarnation) },
+    ))
 }
 
 fn fingerprint(text: &str) -> Result<CertificateFingerprint> {

@@ -66,6 +66,8 @@ pub struct ReplicaEndpoint {
     pub route: ReplicaRoute,
     /// The replica's incarnation in the in-sync set, or `None` if it is not a member.
     pub isr: Option<Incarnation>,
+    /// Divides the replicas of a volume that is protected by two zones. The last member in each stays even if it is slow.
+    pub in_second_zone: bool,
 }
 
 /// Transport and address by which an owner reaches a replica.

@@ -134,7 +134,12 @@ impl World {
                 ReplicaRoute::Quic { addresses: vec![address], fingerprint: CertificateFingerprint([0; 32]) }
             };
             let member = self.pool.isr.iter().find(|member| member.store == store);
-            ReplicaEndpoint { store, route, isr: member.map(|member| member.incarnation.clone()) }
+            ReplicaEndpoint {
+                store,
+                in_second_zone: false,
+                route,
+                isr: member.map(|member| member.incarnation.clone()),
+            }
         });
         VolumeConfig {
             volume: VOLUME,

@@ -23,7 +23,12 @@ pub(crate) fn config_of(world: &World, volume: &Volume) -> VolumeConfig {
         let store = world.state.store(*id).filter(|store| store.host.is_member())?;
         store.fingerprint()?;
         let isr = volume.isr_member(*id).map(|member| member.incarnation.clone());
-        Some(ReplicaEndpoint { store: *id, route: ReplicaRoute::Unix(PathBuf::new()), isr })
+        Some(ReplicaEndpoint {
+            store: *id,
+            in_second_zone: false,
+            route: ReplicaRoute::Unix(PathBuf::new()),
+            isr,
+        })
     };
     let start =
         |start: &pool_state::state::EpochStart| EpochStart { epoch: start.epoch, start: start.start_seq };

@@ -179,7 +179,7 @@ const NETWORK: Table = &[
 ];
 
 const GROUP: Table = &[
-    ("rule", Type::Choice(&["together", "apart", "on-hosts", "not-on-hosts", "in-order"])),
+    ("rule", Type::Choice(&["together", "apart", "apart-zones", "on-hosts", "not-on-hosts", "in-order"])),
     ("strength", Type::Choice(&["must", "should"])),
     ("vms", NAMES),
     ("hosts", NAMES),

@@ -76,8 +76,8 @@ pub enum HostCommand {
     Check(check::CheckArgs),
     /// Set or remove labels of a host
     ///
-    /// The label `zone` names the host's failure domain, such as a rack. The pool spreads replicas across zones.
-    /// It considers zones when it chooses a new Raft voter, but does not move existing votes.
+    /// The label `zone` names the host's failure domain, such as a rack. The pool moves replicas and Raft votes until
+    /// they are spread across the zones.
     Label {
         /// Name or ID of the host
         #[arg(value_parser = reference::name)]

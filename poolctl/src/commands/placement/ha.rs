@@ -1,5 +1,6 @@
 //! The `poolctl ha` commands: control high availability, the automatic recovery of VMs after a host failure.
 
+use crate::commands::admin::upgrade::require_level;
 use crate::{
     cells::words,
     client::{call, new_meta},
@@ -46,6 +47,9 @@ pub enum HaCommand {
         /// Number of hosts that fail at the same time
         #[arg(long, default_value_t = 1, value_name = "HOSTS", value_parser = reference::whole(0, u32::MAX))]
         fail: u32,
+        /// Let all hosts of this zone fail, and also check the quorum and the volumes
+        #[arg(long, value_name = "ZONE", conflicts_with = "fail", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+        fail_zone: Option<String>,
     },
 }
 
@@ -55,7 +59,7 @@ pub enum HaCommand {
 /// Fails if the pool rejects the request, or if `ha plan` finds VMs that could not restart.
 pub async fn run(command: HaCommand, session: &mut Session) -> Result<(), Failure> {
     let (pool, sentence) = match command {
-        HaCommand::Plan { fail } => return ha_plan(fail, session).await,
+        HaCommand::Plan { fail, fail_zone } => return ha_plan(fail, fail_zone, session).await,
         HaCommand::Recover { host } => return recover(host, session).await,
         HaCommand::Resume => {
             let request = HaResumeRequest { meta: new_meta() };
@@ -112,12 +116,29 @@ async fn arm(mode: &str, session: &Session) -> Result<Pool, Failure> {
     call!(session.client, PoolServiceClient, ha_arm, request).await
 }
 
-async fn ha_plan(fail: u32, session: &mut Session) -> Result<(), Failure> {
-    let plan = call!(session.client, PoolServiceClient, ha_plan, HaPlanRequest { fail }).await?;
+async fn ha_plan(fail: u32, zone: Option<String>, session: &mut Session) -> Result<(), Failure> {
+    if zone.is_some() {
+        require_level(session, proto::Feature::ZoneRules, "--fail-zone").await?;
+    }
+    let request = HaPlanRequest { fail, fail_zone: zone.clone().unwrap_or_default() };
+    let plan = call!(session.client, PoolServiceClient, ha_plan, request).await?;
+    let fail = if zone.is_some() { plan.worst.len() as u32 } else { fail };
     let view = HaPlanView { fail, plan };
     session.output.show(&view)?;
     view.plan.warnings.iter().for_each(|text| warning(&format!("warning: {text}")));
     let HaPlanResponse { unplaced, reasons, no_restart, loses_quorum, .. } = &view.plan;
+    if let Some(zone) = zone.filter(|_| *loses_quorum || !view.plan.stalled_volumes.is_empty()) {
+        let (cause, remedy) = match loses_quorum {
+            true => ("the pool would lose its quorum".to_owned(), "add a host or witness in a third zone"),
+            false => (
+                format!("writes to these volumes would stop: {}", view.plan.stalled_volumes.join(", ")),
+                "with two zones, run `poolctl volume set NAME --replicas 4`",
+            ),
+        };
+        return Err(
+            Failure::new(Exit::Blocked, "ZONE_AT_RISK", format!("zone {zone}"), cause).with_remedy(remedy)
+        );
+    }
     if *loses_quorum && fail > 1 {
         warning(&format!("warning: if {fail} voters fail, the pool loses its quorum and restarts no VM"));
     }

@@ -75,6 +75,7 @@ pub fn view(consensus: &Consensus, state: &PoolState) -> v1::Pool {
             certificates::warnings(state),
             quorum::warnings(state, &consensus.voters()),
             Vec::from_iter(pool_state::redundancy::warning(state)),
+            pool_state::zones::warnings(state, &consensus.voters()),
         ]
         .concat(),
         replica_shortage: pool_state::redundancy::shortage(state).unwrap_or_default(),
@@ -98,6 +99,21 @@ fn recovery_warnings(state: &PoolState) -> Vec<String> {
         (state.settings.ha_braked, "recovery is on hold, so no VM restarts until `poolctl ha resume`"),
     ];
     causes.into_iter().filter(|(applies, _)| *applies).map(|(_, text)| text.to_owned()).collect()
+}
+
+fn hosts_in(state: &PoolState, zone: &str) -> Result<Vec<proto::HostId>, Status> {
+    let hosts: Vec<_> = state.members().filter(|host| host.zone() == zone).map(|host| host.id).collect();
+    if hosts.is_empty() {
+        let remedy = "`poolctl host list -o wide` shows the labels";
+        return Err(detailed(
+            Code::NotFound,
+            "NOT_FOUND",
+            &format!("zone {zone}"),
+            remedy,
+            "no host is in it",
+        ));
+    }
+    Ok(hosts)
 }
 
 type BackupStream = Pin<Box<dyn Stream<Item = Result<v1::BackupChunk, Status>> + Send>>;
@@ -133,7 +149,8 @@ impl PoolService for PoolApi {
         let state = self.consensus.fresh().await;
         let fail = usize::try_from(request.get_ref().fail).unwrap_or(usize::MAX);
         let up = state.hosts.values().filter(|host| host.is_up()).count();
-        if fail == 0 || fail > up {
+        let zone = Some(request.get_ref().fail_zone.as_str()).filter(|zone| !zone.is_empty());
+        if zone.is_none() && (fail == 0 || fail > up) {
             return Err(detailed(
                 Code::InvalidArgument,
                 "OUT_OF_RANGE",
@@ -143,7 +160,18 @@ impl PoolService for PoolApi {
             ));
         }
         let voters = self.consensus.voters();
-        let worst = capacity::worst_case(&state, &voters, fail);
+        let (worst, stalled, loses_quorum) = match zone.map(|zone| hosts_in(&state, zone)).transpose()? {
+            Some(hosts) => (
+                capacity::simulate_failure(&state, &voters, hosts.clone()),
+                pool_state::shutdown::stalled_volumes(&state, &hosts),
+                !quorum::survives(&state, &voters, &hosts),
+            ),
+            None => (
+                capacity::worst_case(&state, &voters, fail),
+                Vec::new(),
+                capacity::loses_quorum(&state, &voters, fail),
+            ),
+        };
         let name = |vm: &proto::VmId| state.vms.get(vm).map_or_else(|| vm.to_string(), |vm| vm.name.clone());
         Ok(Response::new(v1::HaPlanResponse {
             vms: u32::try_from(worst.restarts).unwrap_or(u32::MAX),
@@ -153,7 +181,8 @@ impl PoolService for PoolApi {
             reasons: worst.reasons,
             warnings: [quorum::warnings(&state, &voters), recovery_warnings(&state)].concat(),
             no_restart: capacity::without_restart(&state).map(|vm| vm.name.clone()).collect(),
-            loses_quorum: capacity::loses_quorum(&state, &voters, fail),
+            loses_quorum,
+            stalled_volumes: stalled.into_iter().map(str::to_owned).collect(),
         }))
     }
 

@@ -40,11 +40,17 @@ fn hosts(state: &PoolState, names: &[String]) -> Result<Vec<HostId>, Status> {
 
 fn rule(word: &str, delay_s: Option<u32>) -> Result<GroupRule, Status> {
     let in_order = GroupRule::InOrder { delay_s: delay_s.unwrap_or(GROUP_DELAY_S_DEFAULT) };
-    let all =
-        [GroupRule::Affinity, GroupRule::AntiAffinity, GroupRule::OnHosts, GroupRule::NotOnHosts, in_order];
+    let all = [
+        GroupRule::Affinity,
+        GroupRule::AntiAffinity,
+        GroupRule::ZoneAntiAffinity,
+        GroupRule::OnHosts,
+        GroupRule::NotOnHosts,
+        in_order,
+    ];
     let rule = all.into_iter().find(|rule| rule.as_str() == word).ok_or_else(|| {
         Status::invalid_argument(format!(
-            "rule `{word}` is not one of together, apart, on-hosts, not-on-hosts or in-order"
+            "rule `{word}` is not one of together, apart, apart-zones, on-hosts, not-on-hosts or in-order"
         ))
     })?;
     if delay_s.is_some() && rule != in_order {

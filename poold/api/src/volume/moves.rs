@@ -2,6 +2,7 @@
 
 use crate::{agent::Agents, views};
 use pool_state::command::{Command, MoveTarget, VolumeCommand};
+use pool_state::planner::zones;
 use pool_state::{PoolState, planner::disks};
 use poold_core::{clock::pool_ms, context::NodeContext, polling};
 use proto::v1::MoveReplicaRequest;
@@ -30,9 +31,17 @@ pub(super) fn command(state: &PoolState, request: &MoveReplicaRequest) -> Result
 pub async fn balance(context: NodeContext, agents: Agents) {
     let consensus = &context.consensus;
     while context.shutdown.run_until_cancelled(polling::next(INTERVAL)).await.is_some() {
+        let (term, state) = (consensus.term(), consensus.local());
+        if consensus.may_accept() && state.has_zones() {
+            for command in
+                tokio::task::spawn_blocking(move || zones::moves(&state, pool_ms())).await.unwrap_or_default()
+            {
+                context.report_as_leader(term, command.into()).await;
+            }
+        }
         let sources = consensus.may_accept().then(|| disks::sources(&consensus.local(), pool_ms()));
         let Some(sources) = sources.filter(|hosts| !hosts.is_empty()) else { continue };
-        let (term, facts) = (consensus.term(), agents.facts_of(sources).await);
+        let facts = agents.facts_of(sources).await;
         let state = consensus.local();
         let plan = move || disks::moves(&state, pool_ms(), |host, volume| facts.used_bytes(host, volume));
         for command in tokio::task::spawn_blocking(plan).await.unwrap_or_default() {

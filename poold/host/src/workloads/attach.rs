@@ -271,6 +271,7 @@ fn replica(state: &PoolState, volume: &Volume, id: StoreId, me: HostId) -> Optio
     let isr_incarnation = volume.isr_member(id).map(|member| member.incarnation.0.clone());
     Some(ReplicaEndpoint {
         host_id: id.0,
+        in_second_zone: state.is_in_second_zone(volume, id),
         address: if is_here { String::new() } else { state.working_storage_address(me, store.host) },
         addresses: state.storage_addresses(me, store.host).iter().map(ToString::to_string).collect(),
         isr_incarnation: isr_incarnation.unwrap_or_default(),

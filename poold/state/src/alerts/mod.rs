@@ -142,6 +142,9 @@ fn of_hosts(state: &PoolState, view: &AlertView) -> Vec<Condition> {
         found.push(Condition::new(AlertKind::RecoveryHeld, "pool", pool.clone(), message));
     }
     // A single-voter pool is deliberate and raises no alert; `pool status` and `ha plan` explain its risk.
+    let exposed =
+        Some(crate::zones::warnings(state, &view.voters).join("; ")).filter(|text| !text.is_empty());
+    found.extend(exposed.map(|text| Condition::new(AlertKind::ZoneAtRisk, "pool", pool.clone(), text)));
     let at_risk = quorum::warnings(state, &view.voters).into_iter().filter(|_| view.voters.len() > 1);
     found.extend(at_risk.map(|text| Condition::new(AlertKind::QuorumAtRisk, "pool", pool.clone(), text)));
     let mut clocks: Vec<i64> = view.clocks_ms.values().copied().collect();

@@ -50,7 +50,7 @@ const fn rule(
 use Severity::{Critical, Warning};
 
 /// All alert rules, in the order of the [`AlertKind`] variants.
-pub const RULES: [Rule; 31] = [
+pub const RULES: [Rule; 32] = [
     rule(
         AlertKind::NoQuorum,
         "no-quorum",
@@ -267,6 +267,13 @@ pub const RULES: [Rule; 31] = [
         (Warning, 0),
         "hosts don't reach each other on one of their links, so their traffic uses another",
         "`poolctl host link list`; check the cable, the switch and the firewall of that link",
+    ),
+    rule(
+        AlertKind::ZoneAtRisk,
+        "zone-at-risk",
+        (Warning, 300),
+        "the pool has zones, but the loss of one would cost it its quorum, or stop the writes to a volume",
+        "`poolctl ha plan --fail-zone ZONE` lists the VMs and volumes; add a witness, hosts or replicas",
     ),
 ];
 

@@ -88,7 +88,8 @@ fn combinations(hosts: &[HostId], size: usize) -> Option<Vec<Vec<HostId>>> {
     Some(sets)
 }
 
-fn simulate_failure(state: &PoolState, voters: &[HostId], hosts: Vec<HostId>) -> WorstCase {
+/// Returns what happens if exactly these hosts fail.
+pub fn simulate_failure(state: &PoolState, voters: &[HostId], hosts: Vec<HostId>) -> WorstCase {
     let mut draft = state.clone();
     draft.settings.ha_braked = false;
     draft.settings.ha_disarmed = false;

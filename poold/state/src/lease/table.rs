@@ -13,6 +13,7 @@
 use super::guests::{GuestRenewal, GuestTimers};
 use super::silence::Silences;
 use crate::state::PoolState;
+use crate::state::{Host, Table};
 use crate::{
     command::{Command, HostCommand, PoolCommand},
     state::{HostState, Silence},
@@ -40,6 +41,7 @@ pub struct LeaseTable {
     no_quorum_ms: Option<u64>,
     has_quorum: bool,
     hold: Hold,
+    hosts: Table<HostId, Host>,
     guests: GuestTimers,
     /// The entry of a pending recovery time, and when this host first saw it.
     shortening: Option<(u64, u64)>,
@@ -121,6 +123,7 @@ impl LeaseTable {
             no_quorum_ms: None,
             has_quorum: true,
             hold: Hold::default(),
+            hosts: Table::default(),
             guests: GuestTimers::default(),
             shortening: None,
         }
@@ -165,6 +168,7 @@ impl LeaseTable {
     /// Adopts the pool's settings. Must precede each event that is derived from `state`.
     pub fn observe(&mut self, now_ms: u64, state: &PoolState) {
         self.timing = state.settings.timing;
+        self.hosts = state.hosts.clone();
         let known = |since| self.shortening.filter(|(known, _)| *known == since).unwrap_or((since, now_ms));
         self.shortening = state.pending_recovery_time.map(|pending| known(pending.since));
     }
@@ -387,8 +391,15 @@ impl LeaseTable {
             let vanished: BTreeSet<HostId> = vanished_near(around_ms).map(|(host, _)| *host).collect();
             let remaining =
                 members.iter().filter(|(host, state)| *state == HostState::Up && !vanished.contains(host));
-            (vanished.len() > remaining.count()).then_some(vanished)
+            (vanished.len() > remaining.count() && !self.is_one_zone(&vanished)).then_some(vanished)
         })
+    }
+
+    /// Returns whether `hosts` are all that was up in one zone, whose loss explains their silence.
+    fn is_one_zone(&self, hosts: &BTreeSet<HostId>) -> bool {
+        let zone = hosts.first().and_then(|id| self.hosts.get(id)).map_or("", Host::zone);
+        let mut present = self.hosts.values().filter(|host| host.is_up() || hosts.contains(&host.id));
+        !zone.is_empty() && present.all(|host| (host.zone() == zone) == hosts.contains(&host.id))
     }
 
     fn returned(&self, now_ms: u64, members: &[(HostId, HostState)]) -> Vec<LeaseCommand> {

@@ -21,7 +21,7 @@ const MARGIN_PERMILLE: u64 = 20;
 const SETTLE_MS: u64 = 12_000;
 
 /// Time for which a volume stays in place after a move, however that has ended.
-const REST_MS: u64 = 3_600_000;
+pub(super) const REST_MS: u64 = 3_600_000;
 
 #[derive(Clone, Copy)]
 struct Disk {
@@ -44,7 +44,7 @@ pub fn is_enabled(state: &PoolState) -> bool {
     state.has_feature(Feature::ReplicaMoves) && !state.balancing.skips_disks
 }
 
-fn move_tasks(state: &PoolState) -> impl Iterator<Item = (&Task, VolumeId, [StoreId; 2])> {
+pub(super) fn move_tasks(state: &PoolState) -> impl Iterator<Item = (&Task, VolumeId, [StoreId; 2])> {
     state.tasks.values().filter_map(|task| match task.kind {
         TaskKind::VolumeMove { volume, from, to } => Some((task, volume, [from, to])),
         _ => None,

@@ -14,6 +14,7 @@ mod replicas;
 mod snapshots;
 mod unclaimed;
 pub mod voters;
+pub mod zones;
 
 #[cfg(test)]
 mod tests;

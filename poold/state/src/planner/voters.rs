@@ -1,9 +1,12 @@
 //! Chooses the Raft voters: 1 voter for 1 or 2 hosts, 3 for 3 or 4 hosts, and 5 for 5 or more.
+//! The largest zone gets as few votes as possible, and a witness votes only if that or the number requires it.
 //!
 //! Membership changes one step at a time: a step removes at most one voter, and adds only learners that have caught up.
 //! The number of voters is always odd, because an even number tolerates no more failures than one fewer.
 
 use crate::state::{Host, HostMaintenance, HostState, Impairment, PoolState};
+use crate::zones;
+use std::collections::BTreeMap;
 use std::collections::BTreeSet;
 use types::HostId;
 
@@ -24,12 +27,7 @@ pub struct VoterView {
 /// is.
 #[must_use]
 pub fn desired_voters(state: &PoolState, view: &VoterView) -> BTreeSet<HostId> {
-    let members = state.members().filter(|host| host.state != HostState::Joining).count();
-    let target = match members {
-        0..=2 => 1,
-        3 | 4 => 3,
-        _ => 5,
-    };
+    let target = voter_count(state);
     let mut candidates = state
         .hosts
         .values()
@@ -37,7 +35,7 @@ pub fn desired_voters(state: &PoolState, view: &VoterView) -> BTreeSet<HostId> {
         .map(|host| host.id)
         .collect::<Vec<_>>();
     let mut next = view.voters.clone();
-    let is_witness = |id: &HostId| state.hosts.get(id).is_some_and(Host::is_witness);
+
     let is_drained = |id: &HostId| {
         let duty = state.hosts.get(id).map(|host| host.duty);
         matches!(duty, Some(HostMaintenance::Draining { .. } | HostMaintenance::Maintenance))
@@ -51,40 +49,69 @@ pub fn desired_voters(state: &PoolState, view: &VoterView) -> BTreeSet<HostId> {
         .copied()
         .find(is_drained)
         .filter(|_| next.len() == target && candidates.iter().any(is_fit));
-    // Remove a witness from the Raft voters if a regular host is ready to replace it.
-    let can_take = next.len() >= target && candidates.iter().any(|id| !is_witness(id) && is_fit(id));
-    let relieved = next.iter().copied().find(|id| can_take && is_witness(id) && *id != view.leader);
-    if let Some(leaving) = voter_to_remove(state, view, target, candidates.len()).or(relieved)
+    let fit: Vec<HostId> = candidates.iter().copied().filter(is_fit).collect();
+    if let Some(leaving) = voter_to_remove(state, view, target, candidates.len())
         && next.len() > 1
     {
         next.remove(&leaving);
     } else if let Some(drained) = drained {
         next.remove(&drained);
     } else if next.len() > target {
-        // Remove a surplus voter other than the leader: a witness if there is one, otherwise the newest host.
-        let others = || next.iter().rev().copied().filter(|host| *host != view.leader);
-        if let Some(surplus) = others().find(is_witness).or_else(|| others().next()) {
-            next.remove(&surplus);
-        }
-        return next;
+        // The leader stays. Of equally good choices, the newest host goes.
+        let others = view.voters.iter().rev().filter(|host| **host != view.leader);
+        let sets = others.map(|surplus| &view.voters - &BTreeSet::from([*surplus]));
+        return sets.min_by_key(|set| concentration(state, set)).unwrap_or(next);
+    } else if next.len() == target
+        && let Some(better) = best_swap(state, view, &fit)
+    {
+        return better;
     }
     let reachable = target.min(next.len() + candidates.len());
     let odd = if reachable.is_multiple_of(2) { reachable.saturating_sub(1) } else { reachable };
     let wanted = odd.saturating_sub(next.len());
     for _ in 0..wanted {
-        // Spread voters over zones, so that one failure domain does not hold a quorum.
-        let zone = |id: &HostId| state.hosts.get(id).map(Host::zone);
-        let crowd = |id: &HostId| next.iter().filter(|voter| zone(voter) == zone(id)).count();
-        // A witness becomes a voter only if there are not enough regular hosts.
-        let Some(best) =
-            candidates.iter().copied().min_by_key(|id| (!is_fit(id), is_witness(id), crowd(id), *id))
-        else {
+        let with = |id: &HostId| concentration(state, &(&next | &BTreeSet::from([*id])));
+        let Some(best) = candidates.iter().copied().min_by_key(|id| (!is_fit(id), with(id), *id)) else {
             break;
         };
         candidates.retain(|id| *id != best);
         next.insert(best);
     }
     next
+}
+
+fn voter_count(state: &PoolState) -> usize {
+    let mut sizes: BTreeMap<&str, usize> = BTreeMap::new();
+    for host in state.members().filter(|host| host.state != HostState::Joining) {
+        *sizes.entry(host.zone()).or_default() += 1;
+    }
+    match sizes.values().sum::<usize>() {
+        0..=2 => 1,
+        3 | 4 => 3,
+        // Of five voters, one zone would have three.
+        _ if state.has_zones()
+            && sizes.len() > 2
+            && sizes.values().map(|size| size.min(&2)).sum::<usize>() < 5 =>
+        {
+            3
+        }
+        _ => 5,
+    }
+}
+
+/// Returns the votes of the largest zone, and then those of witnesses. Less is better.
+fn concentration(state: &PoolState, voters: &BTreeSet<HostId>) -> (usize, usize) {
+    let hosts = || voters.iter().filter_map(|id| state.hosts.get(id));
+    (zones::largest(hosts()).1, hosts().filter(|host| host.is_witness()).count())
+}
+
+/// Returns the voters after the exchange of one for a candidate that improves them most, if any does.
+fn best_swap(state: &PoolState, view: &VoterView, candidates: &[HostId]) -> Option<BTreeSet<HostId>> {
+    let leaving = view.voters.iter().rev().filter(|host| **host != view.leader);
+    let sets =
+        leaving.flat_map(|old| candidates.iter().map(|new| &view.voters ^ &BTreeSet::from([*old, *new])));
+    sets.min_by_key(|set| concentration(state, set))
+        .filter(|set| concentration(state, set) < concentration(state, &view.voters))
 }
 
 /// Returns a Raft voter to remove: one that is no longer a pool member, or else one that has been down too long and is

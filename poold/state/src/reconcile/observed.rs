@@ -154,6 +154,7 @@ impl VolumesDigest {
             }
             for store in volume.replicas.iter().filter_map(|id| state.store(*id)) {
                 part(&store.id().0.to_le_bytes());
+                part(store.host.zone().as_bytes());
                 let owner = volume.owner.map_or(store.host.id, |owner| owner.host);
                 part(state.working_storage_address(owner, store.host).as_bytes());
                 state

@@ -38,6 +38,7 @@ pub struct Attachment {
 struct Replica {
     store: StoreId,
     location: ReplicaLocation,
+    in_second_zone: bool,
     isr: Option<Incarnation>,
 }
 
@@ -117,6 +118,7 @@ impl Attachment {
                 }
             },
             isr: replica.isr.clone(),
+            in_second_zone: replica.in_second_zone,
         };
         VolumeConfig {
             volume: self.volume,
@@ -155,7 +157,7 @@ impl Replica {
             ReplicaLocation::Elsewhere { addresses, fingerprint }
         };
         let isr = (!incarnation.is_empty()).then(|| Incarnation(incarnation.clone()));
-        Ok(Self { store, location: place, isr })
+        Ok(Self { store, location: place, in_second_zone: message.in_second_zone, isr })
     }
 }
 

@@ -94,7 +94,10 @@ impl Owner {
     }
 
     fn can_spare(&self, store: StoreId) -> bool {
-        let members = self.view().into_iter().flat_map(|view| &view.isr);
-        members.filter(|member| member.store != store).count() >= self.config.min_isr as usize
+        let others =
+            || self.view().into_iter().flat_map(|view| &view.isr).filter(|member| member.store != store);
+        let zone = |store| self.config.replicas.iter().any(|it| it.store == store && it.in_second_zone);
+        others().count() >= self.config.min_isr as usize
+            && others().any(|other| zone(other.store) == zone(store))
     }
 }

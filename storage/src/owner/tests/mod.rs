@@ -187,6 +187,7 @@ impl Cluster {
             let member = view.isr.iter().find(|member| member.store == store(index));
             ReplicaEndpoint {
                 store: store(index),
+                in_second_zone: false,
                 route,
                 isr: member.map(|member| member.incarnation.clone()),
             }

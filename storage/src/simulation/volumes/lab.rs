@@ -240,7 +240,12 @@ impl Lab {
         let replicas = self.stores.keys().map(|store| {
             let member = pool.isr.iter().find(|member| member.store == *store);
             let route = ReplicaRoute::Unix(PathBuf::new());
-            ReplicaEndpoint { store: *store, route, isr: member.map(|member| member.incarnation.clone()) }
+            ReplicaEndpoint {
+                store: *store,
+                in_second_zone: false,
+                route,
+                isr: member.map(|member| member.incarnation.clone()),
+            }
         });
         VolumeConfig {
             volume: id,

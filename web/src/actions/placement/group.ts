@@ -10,6 +10,7 @@ import { changesOf } from "../useDraft.ts";
 
 export const RULES: Readonly<Record<string, string>> = {
   apart: "Anti-affinity (separate hosts)",
+  "apart-zones": "Anti-affinity (separate zones)",
   together: "Affinity (same host)",
   "on-hosts": "Host affinity (only these hosts)",
   "not-on-hosts": "Host anti-affinity (never these hosts)",

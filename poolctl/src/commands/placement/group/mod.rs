@@ -109,6 +109,8 @@ pub enum Rule {
     Together,
     /// Anti-affinity: keep each VM on a different host
     Apart,
+    /// Anti-affinity: keep each VM in a different zone
+    ApartZones,
     /// Run the VMs only on the group's hosts
     OnHosts,
     /// Never run the VMs on the group's hosts

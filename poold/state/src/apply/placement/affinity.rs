@@ -122,7 +122,10 @@ impl Change<'_> {
         group.vms.iter().try_for_each(|vm| self.state.vm(*vm).map(drop))?;
         group.hosts.iter().try_for_each(|host| self.check_member(*host))?;
         let hosts_max = match group.rule {
-            GroupRule::Affinity | GroupRule::AntiAffinity | GroupRule::InOrder { .. } => 0,
+            GroupRule::Affinity
+            | GroupRule::AntiAffinity
+            | GroupRule::ZoneAntiAffinity
+            | GroupRule::InOrder { .. } => 0,
             GroupRule::OnHosts | GroupRule::NotOnHosts => GROUP_MEMBERS_MAX as u64,
         };
         check_range(Field::GroupVms, group.vms.len() as u64, 0, GROUP_MEMBERS_MAX as u64)?;

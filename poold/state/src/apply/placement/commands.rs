@@ -1,5 +1,6 @@
 //! Handler, feature and audit action of each group and cluster command.
 
+use crate::state::GroupRule;
 use crate::{
     apply::{
         Applied, Change,
@@ -24,6 +25,8 @@ impl Change<'_> {
 /// Returns the pool feature that introduced a group command.
 pub(crate) fn group_feature(command: &GroupCommand) -> Feature {
     match command {
+        GroupCommand::CreateGroup(create) if create.rule == GroupRule::ZoneAntiAffinity => Feature::ZoneRules,
+        GroupCommand::SetGroup(set) if set.rule == Some(GroupRule::ZoneAntiAffinity) => Feature::ZoneRules,
         GroupCommand::SetGroup(_) => Feature::Changes,
         _ => Feature::Base,
     }

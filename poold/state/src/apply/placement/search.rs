@@ -267,6 +267,10 @@ impl PoolState {
             GroupRule::OnHosts => !group.hosts.contains(&host),
             GroupRule::NotOnHosts => group.hosts.contains(&host),
             GroupRule::AntiAffinity => self.hosts_of_others(&group.vms, vm.id).contains(&host),
+            GroupRule::ZoneAntiAffinity => {
+                let zone = |id: &HostId| self.hosts.get(id).map(Host::zone);
+                self.hosts_of_others(&group.vms, vm.id).iter().any(|other| zone(other) == zone(&host))
+            }
             GroupRule::InOrder { .. } => false,
             GroupRule::Affinity => {
                 let others = self.hosts_of_others(&group.vms, vm.id);

@@ -73,6 +73,8 @@ pub enum AlertKind {
     HostUnmanaged,
     /// Hosts that share several links do not reach each other on one of them.
     LinkDown,
+    /// The quorum or a volume depends on one zone.
+    ZoneAtRisk,
 }
 
 impl AlertKind {

@@ -41,6 +41,8 @@ pub enum GroupRule {
         /// Seconds to wait before the next VM starts, if a VM has no guest agent to report readiness.
         delay_s: u32,
     },
+    /// Anti-affinity by zone: no two of the VMs run in the same zone.
+    ZoneAntiAffinity,
 }
 
 /// Whether a group's rule is mandatory or a preference.
@@ -67,6 +69,7 @@ impl GroupRule {
         match self {
             Self::Affinity => "together",
             Self::AntiAffinity => "apart",
+            Self::ZoneAntiAffinity => "apart-zones",
             Self::OnHosts => "on-hosts",
             Self::NotOnHosts => "not-on-hosts",
             Self::InOrder { .. } => "in-order",

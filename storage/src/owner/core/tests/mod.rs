@@ -87,6 +87,7 @@ impl Script {
             replicas: stores
                 .map(|store| ReplicaEndpoint {
                     store,
+                    in_second_zone: false,
                     route: ReplicaRoute::Unix("unused".into()),
                     isr: Some(incarnation(store)),
                 })

@@ -144,6 +144,7 @@ fn command(random: &mut Random) -> Command {
 fn config() -> VolumeConfig {
     let replica = |store| ReplicaEndpoint {
         store,
+        in_second_zone: false,
         route: ReplicaRoute::Unix("unused".into()),
         isr: Some(incarnation(store)),
     };

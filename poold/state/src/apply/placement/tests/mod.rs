@@ -4,3 +4,4 @@ mod affinity;
 mod clusters;
 mod huge_pages;
 mod start_order;
+mod zones;
