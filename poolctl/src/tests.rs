@@ -4,7 +4,6 @@ use crate::{
     commands::{
         admin::upgrade::{UpgradeView, VersionView},
         migration,
-        placement::ha::HaPlanView,
         vm::{self, console::ConsoleView},
     },
     output::Object,
@@ -51,6 +50,8 @@ fn pool() {
         resync_bytes_per_s: 7,
         recovery_time_ms: 5,
         effective_recovery_time_ms: 6,
+        shutdown: "starting".into(),
+        shutdown_vms: vec!["a".into()],
         usable_bytes: 9,
         usable_free_bytes: 8,
     };
@@ -67,7 +68,7 @@ fn pool() {
             "cpu_profile": "host-common", "scrub_interval_ms": 1000, "scrub_bytes_per_s": 64,
             "unclaimed_keep_ms": 5, "warnings": ["renew"], "ca_ends_ms": 6, "nbd_listen": "any",
             "replica_shortage": "short", "balance_interval_ms": 7, "balance_threshold_percent": 20,
-            "recovery_time_ms": 5, "effective_recovery_time_ms": 6,
+            "recovery_time_ms": 5, "effective_recovery_time_ms": 6, "shutdown": "starting", "shutdown_vms": ["a"],
             "disk_balance": true, "resync_bytes_per_s": 7, "usable_bytes": 9, "usable_free_bytes": 8})
     );
 }
@@ -574,22 +575,6 @@ fn groups_users_audit_and_plans() {
     let next =
         v1::PlannedMove { vm: "a".into(), source: "h1".into(), target: "h2".into(), reason: "load".into() };
     assert_eq!(shape(&next), json!({"vm": "a", "source": "h1", "target": "h2", "reason": "load"}));
-    let plan = v1::HaPlanResponse {
-        stalled_volumes: Vec::new(),
-        vms: 3,
-        unplaced: vec!["a".into()],
-        worst: vec!["h1".into()],
-        revision: 2,
-        reasons: vec!["full".into()],
-        warnings: vec!["one voter".into()],
-        no_restart: vec!["b".into()],
-        loses_quorum: true,
-    };
-    assert_eq!(
-        shape(&HaPlanView { fail: 1, plan }),
-        json!({"fail": 1, "worst": ["h1"], "vms": 3, "unplaced": ["a"], "revision": 2, "reasons": ["full"],
-            "warnings": ["one voter"], "no_restart": ["b"], "stalled_volumes": [], "loses_quorum": true})
-    );
     let answer = v1::VmExplanation {
         vm: "a".into(),
         state: "running".into(),

@@ -1,11 +1,13 @@
 //! Waits for tasks and migrations to finish, showing their progress and failing over between hosts.
 
+use crate::client::call;
 use crate::{
     client::Client,
     failure::{Exit, Failure},
     output::warning,
     progress::{MigrationBar, Spinner},
 };
+use proto::v1::{ListVmsRequest, Vm, vm_service_client::VmServiceClient};
 use proto::{
     MigrationId, TaskId,
     v1::{
@@ -13,6 +15,7 @@ use proto::{
         task_service_client::TaskServiceClient,
     },
 };
+use std::time::Instant;
 use std::{convert::Infallible, ops::ControlFlow, time::Duration};
 use tokio::sync::watch;
 
@@ -148,6 +151,34 @@ fn name_task(failure: Failure, id: TaskId, obstacle: &str) -> Failure {
     let remedy = format!("poolctl task watch {id}");
     let waits = if obstacle.is_empty() { String::new() } else { format!(", but waits: {obstacle}") };
     Failure { object: id.to_string(), cause: timeout_cause(&failure) + &waits, ..failure }.with_remedy(remedy)
+}
+
+/// Waits while the pool starts or recovers the named VMs by itself.
+///
+/// # Errors
+/// Fails if one of them has failed, or none has started for ten minutes, which is twice the longest recovery time.
+pub async fn vms_started(client: &Client, names: &[String]) -> Result<(), Failure> {
+    let (mut left, mut progressed) = (usize::MAX, Instant::now());
+    loop {
+        let mut vms = call!(client, VmServiceClient, list, ListVmsRequest::default()).await?.vms;
+        vms.retain(|vm| {
+            ["recovering", "starting", "failed"].contains(&vm.state.as_str()) && names.contains(&vm.name)
+        });
+        let Some(Vm { name, state, .. }) = vms.first() else { return Ok(()) };
+        if vms.len() < left {
+            (left, progressed) = (vms.len(), Instant::now());
+        }
+        if vms.iter().all(|vm| vm.state == "failed") || progressed.elapsed() > Duration::from_secs(600) {
+            let failure = Failure::new(
+                Exit::Failed,
+                "VM_NOT_RUNNING",
+                format!("vm {name}"),
+                format!("its state is {state}"),
+            );
+            return Err(failure.with_remedy(format!("poolctl vm explain {name}")));
+        }
+        tokio::time::sleep(Duration::from_millis(500)).await;
+    }
 }
 
 #[cfg(test)]

@@ -170,6 +170,8 @@ pub enum Feature {
     HostLinks,
     /// A group can keep its VMs in different zones.
     ZoneRules,
+    /// The pool stops all VMs for a power-off, and starts them at the next power-on.
+    PoolShutdown,
 }
 
 impl Feature {
@@ -253,7 +255,8 @@ impl Feature {
             | Self::RecoveryTime
             | Self::GuestLeases
             | Self::HostLinks
-            | Self::ZoneRules => 7,
+            | Self::ZoneRules
+            | Self::PoolShutdown => 7,
         }
     }
 }

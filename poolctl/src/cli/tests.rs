@@ -94,6 +94,8 @@ const MANUAL: &[&str] = &[
     "host drain h1",
     "host ok-to-stop h1 h2",
     "ha recover h2",
+    "pool shutdown --run true",
+    "pool start",
     "host link list",
     "host link add spare h1=10.1.0.1 h2=10.1.0.2",
     "host link remove spare h1",

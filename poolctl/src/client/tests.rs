@@ -60,6 +60,14 @@ impl PoolService for Host {
 
     type BackupStream = tokio_stream::Empty<Result<v1::BackupChunk, Status>>;
 
+    async fn shutdown(&self, _: Request<v1::PoolPowerRequest>) -> Result<Response<Pool>, Status> {
+        Err(unused())
+    }
+
+    async fn start(&self, _: Request<v1::PoolPowerRequest>) -> Result<Response<Pool>, Status> {
+        Err(unused())
+    }
+
     async fn ha_arm(&self, _: Request<v1::HaArmRequest>) -> Result<Response<Pool>, Status> {
         Err(unused())
     }

@@ -4,6 +4,7 @@ pub(crate) mod admin;
 pub(crate) mod apply;
 pub(crate) mod backup;
 pub(crate) mod container;
+mod hook;
 pub(crate) mod host;
 pub(crate) mod inventory;
 pub(crate) mod labels;

@@ -2,6 +2,7 @@
 
 pub(crate) mod oidc;
 pub(crate) mod pool;
+mod shutdown;
 pub(crate) mod support;
 pub(crate) mod upgrade;
 pub(crate) mod user;

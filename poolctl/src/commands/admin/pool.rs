@@ -69,6 +69,16 @@ pub enum PoolCommand {
         #[arg(value_hint = ValueHint::FilePath)]
         file: PathBuf,
     },
+    /// Stop all VMs in order before the hosts lose power
+    ///
+    /// The VMs start again once all hosts that are up have booted. Until then, or until `pool start`, no VM starts.
+    Shutdown {
+        /// Shell command to run for each host afterwards, with $HOST and $HOST_IP set, such as 'ssh $HOST poweroff'
+        #[arg(long, value_name = "COMMAND")]
+        run: Option<String>,
+    },
+    /// Start the VMs that `pool shutdown` has stopped, without a reboot of the hosts
+    Start,
 }
 
 /// `poolctl pool ca …`
@@ -90,6 +100,8 @@ pub async fn run(command: PoolCommand, session: &mut Session) -> Result<(), Fail
     let command = match command {
         PoolCommand::Backup { file } => return backup(&file, session).await,
         PoolCommand::Set { settings } => return set(settings, session).await,
+        PoolCommand::Shutdown { run } => return super::shutdown::shut_down(run, session).await,
+        PoolCommand::Start => return super::shutdown::start(session).await,
         PoolCommand::Ca(command) => return ca(command, session).await,
         command => command,
     };

@@ -14,12 +14,8 @@ use proto::v1::{
     HaArmRequest, HaPlanRequest, HaPlanResponse, HaResumeRequest, Pool,
     pool_service_client::PoolServiceClient,
 };
-use proto::v1::{
-    HostChangeRequest, HostRef, ListVmsRequest, Vm, host_service_client::HostServiceClient,
-    vm_service_client::VmServiceClient,
-};
+use proto::v1::{HostChangeRequest, HostRef, host_service_client::HostServiceClient};
 use serde::Serialize;
-use std::time::{Duration, Instant};
 
 /// `poolctl ha …`
 #[derive(Debug, Subcommand)]
@@ -82,33 +78,11 @@ fn outcome(pool: &Pool) -> Option<&'static str> {
 }
 
 async fn recover(host: String, session: &mut Session) -> Result<(), Failure> {
-    /// The longest recovery time, and the time to start the VMs.
-    const TIMEOUT: Duration = Duration::from_secs(600);
     let request = HostChangeRequest { meta: new_meta(), host, partial: false };
     let host = call!(session.client, HostServiceClient, recover_vms, request).await?;
-    let began = Instant::now();
-    loop {
-        let mut vms = call!(session.client, VmServiceClient, list, ListVmsRequest::default()).await?.vms;
-        vms.retain(|vm| host.vms.contains(&vm.name));
-        let in_state = |states: &[&str]| vms.iter().find(|vm| states.contains(&vm.state.as_str()));
-        let is_over = in_state(&["recovering", "starting"]).is_none();
-        let Some(Vm { name, state, .. }) = in_state(&["recovering", "starting", "failed"]) else {
-            let host = call!(session.client, HostServiceClient, show, HostRef { r#ref: host.name }).await?;
-            return session
-                .output
-                .changed(&host, &format!("the VMs of host {} are managed again", host.name));
-        };
-        if is_over || began.elapsed() > TIMEOUT {
-            let failure = Failure::new(
-                Exit::Failed,
-                "VM_NOT_RECOVERED",
-                format!("vm {name}"),
-                format!("its state is {state}"),
-            );
-            return Err(failure.with_remedy(format!("poolctl vm explain {name}")));
-        }
-        tokio::time::sleep(Duration::from_millis(500)).await;
-    }
+    crate::wait::vms_started(&session.client, &host.vms).await?;
+    let host = call!(session.client, HostServiceClient, show, HostRef { r#ref: host.name }).await?;
+    session.output.changed(&host, &format!("the VMs of host {} are managed again", host.name))
 }
 
 async fn arm(mode: &str, session: &Session) -> Result<Pool, Failure> {
@@ -195,6 +169,8 @@ impl Object for HaPlanView {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::tests::shape;
+    use serde_json::json;
 
     #[test]
     fn recovery_is_called_active_only_if_it_is_enabled_and_not_on_hold() {
@@ -202,6 +178,26 @@ mod tests {
         assert_eq!(of(false, false), None);
         assert!(
             of(true, false).unwrap().contains("ha arm") && of(false, true).unwrap().contains("ha resume")
+        );
+    }
+
+    #[test]
+    fn a_plan_is_one_flat_record() {
+        let plan = HaPlanResponse {
+            stalled_volumes: Vec::new(),
+            vms: 3,
+            unplaced: vec!["a".into()],
+            worst: vec!["h1".into()],
+            revision: 2,
+            reasons: vec!["full".into()],
+            warnings: vec!["one voter".into()],
+            no_restart: vec!["b".into()],
+            loses_quorum: true,
+        };
+        assert_eq!(
+            shape(&HaPlanView { fail: 1, plan }),
+            json!({"fail": 1, "worst": ["h1"], "vms": 3, "unplaced": ["a"], "revision": 2, "reasons": ["full"],
+                "warnings": ["one voter"], "no_restart": ["b"], "stalled_volumes": [], "loses_quorum": true})
         );
     }
 }

@@ -58,6 +58,8 @@ pub(super) const PUBLIC: &[(&str, Methods)] = &[
             ("Show", VIEW),
             ("HaResume", OPERATE),
             ("HaArm", OPERATE),
+            ("Shutdown", OPERATE),
+            ("Start", OPERATE),
             ("HaPlan", VIEW),
             ("BalancePlan", VIEW),
             ("BalanceRun", OPERATE),

@@ -4,6 +4,10 @@ use crate::{certificates, views};
 use pool_state::command::{Govern, NewCa, PoolChange, PoolCommand};
 use pool_state::features::Feature;
 use pool_state::{Command, Outcome, PoolState, balance, capacity, quorum};
+use pool_state::{
+    scope::HIDDEN,
+    state::{Desired, Host, Vm},
+};
 use poold_core::auth::{require_user, shows_certificate_of};
 use poold_core::consensus::Consensus;
 use poold_core::consensus::backup;
@@ -51,6 +55,7 @@ impl PoolApi {
 pub fn view(consensus: &Consensus, state: &PoolState) -> v1::Pool {
     let name = |host| state.host_name(host);
     let [usable_bytes, usable_free_bytes] = state.usable_bytes();
+    let (shutdown, pending) = shutdown_phase(state);
     v1::Pool {
         id: state.settings.pool_id.clone(),
         name: state.settings.name.clone(),
@@ -72,6 +77,7 @@ pub fn view(consensus: &Consensus, state: &PoolState) -> v1::Pool {
         scrub_bytes_per_s: state.settings.scrub_bytes_per_s,
         unclaimed_keep_ms: state.unclaimed_keep_ms().unwrap_or_default(),
         warnings: [
+            Vec::from_iter(state.is_shut_down().then(|| SHUT_DOWN.to_owned())),
             certificates::warnings(state),
             quorum::warnings(state, &consensus.voters()),
             Vec::from_iter(pool_state::redundancy::warning(state)),
@@ -86,6 +92,8 @@ pub fn view(consensus: &Consensus, state: &PoolState) -> v1::Pool {
         disk_balance: pool_state::planner::disks::is_enabled(state),
         resync_bytes_per_s: state.settings.resync_bytes_per_s,
         recovery_time_ms: state.recovery_time_ms(),
+        shutdown: shutdown.to_owned(),
+        shutdown_vms: pending.iter().map(|vm| vm.name.clone()).filter(|name| name != HIDDEN).collect(),
         effective_recovery_time_ms: state.settings.timing.host_lost_ms,
         usable_bytes,
         usable_free_bytes,
@@ -99,6 +107,23 @@ fn recovery_warnings(state: &PoolState) -> Vec<String> {
         (state.settings.ha_braked, "recovery is on hold, so no VM restarts until `poolctl ha resume`"),
     ];
     causes.into_iter().filter(|(applies, _)| *applies).map(|(_, text)| text.to_owned()).collect()
+}
+
+const SHUT_DOWN: &str = "the pool is shut down until the next power-on, or `poolctl pool start`";
+
+/// Returns the phase of a shutdown, and the VMs that it waits for.
+fn shutdown_phase(state: &PoolState) -> (&'static str, Vec<&Vm>) {
+    let Some(shutdown) = &state.shutdown else { return ("", Vec::new()) };
+    if shutdown.started_ms.is_some() {
+        return ("starting", shutdown.vms.keys().filter_map(|id| state.vms.get(id)).collect());
+    }
+    let placed: Vec<&Vm> = state.vms.values().filter(|vm| vm.placement.is_some()).collect();
+    let can_stop = |vm: &&Vm| {
+        state.rehearse(PoolCommand::StopForShutdown { vm: vm.id }.into(), 0).is_ok()
+            && vm.desired != Desired::Stopped
+    };
+    let is_managed = |vm: &&Vm| vm.placement.and_then(|host| state.hosts.get(&host)).is_some_and(Host::is_up);
+    (if placed.iter().any(|vm| is_managed(vm) || can_stop(vm)) { "stopping" } else { "stopped" }, placed)
 }
 
 fn hosts_in(state: &PoolState, zone: &str) -> Result<Vec<proto::HostId>, Status> {
@@ -125,6 +150,20 @@ fn with_old_certificate(state: &PoolState) -> Vec<String> {
 #[tonic::async_trait]
 impl PoolService for PoolApi {
     type BackupStream = BackupStream;
+
+    async fn shutdown(&self, request: Request<v1::PoolPowerRequest>) -> Result<Response<v1::Pool>, Status> {
+        let (_, state) = self
+            .change(&require_user(&request)?, request.get_ref().meta.as_ref(), PoolCommand::ShutDown.into())
+            .await?;
+        Ok(Response::new(self.pool(&state)))
+    }
+
+    async fn start(&self, request: Request<v1::PoolPowerRequest>) -> Result<Response<v1::Pool>, Status> {
+        let (_, state) = self
+            .change(&require_user(&request)?, request.get_ref().meta.as_ref(), PoolCommand::StartUp.into())
+            .await?;
+        Ok(Response::new(self.pool(&state)))
+    }
 
     async fn ha_arm(&self, request: Request<v1::HaArmRequest>) -> Result<Response<v1::Pool>, Status> {
         let principal = require_user(&request)?;

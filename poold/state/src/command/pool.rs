@@ -3,6 +3,7 @@
 use super::HostFacts;
 use crate::timing::Timing;
 use serde::{Deserialize, Serialize};
+use types::VmId;
 use types::{TaskId, TokenId};
 
 /// A command that changes the pool as a whole, its join tokens or its tasks.
@@ -47,6 +48,14 @@ pub enum PoolCommand {
     StartAutomaticBalance,
     /// Reports that the leases from before the entry at `since` have expired. Proposed by the leader.
     ShortenRecoveryTime { since: u64 },
+    /// Begins to stop all VMs, and refuses to start any.
+    ShutDown,
+    /// Begins to start the VMs that a shutdown has stopped.
+    StartUp,
+    /// Stops a VM for the shutdown. Proposed by the leader.
+    StopForShutdown { vm: VmId },
+    /// Starts a VM that the shutdown has stopped. Proposed by the leader.
+    StartAfterShutdown { vm: VmId },
 }
 
 /// The settings and first host with which [`PoolCommand::InitPool`] creates a new pool.

@@ -57,6 +57,7 @@ pub fn plan(state: &PoolState, view: &LeaderView) -> Vec<Command> {
     draft.expire_overdue_tasks();
     draft.end_stalled_migrations();
     draft.begin_queued_migrations();
+    draft.state.shutdown_steps().into_iter().for_each(|step| draft.propose(step.into()));
     draft.recover_vms(&view.suspects);
     draft.restart_cut_off_owners();
     draft.advance_tasks();

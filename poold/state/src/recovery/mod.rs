@@ -169,6 +169,7 @@ pub fn recover(state: &PoolState, recovery: &Recovery<'_>) -> Result<(PoolState,
         state: PoolState {
             inventory: ReplicaInventory::default(),
             guest_leases: Default::default(),
+            shutdown: None,
             ..state.clone()
         },
         recovery,

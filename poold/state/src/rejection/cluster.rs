@@ -91,6 +91,9 @@ pub enum ClusterRejection {
     /// A link can't be changed as requested.
     #[error("link {link}: {cause}")]
     BadLink { link: String, cause: String },
+    /// No VM starts between `pool shutdown` and the next power-on.
+    #[error("the pool is shut down")]
+    PoolShutDown,
 }
 
 impl ClusterRejection {
@@ -110,6 +113,7 @@ impl ClusterRejection {
             // For compatibility, an empty label has the same reason code as any other label of invalid length.
             Self::EmptyLabel { .. } => "OUT_OF_RANGE",
             Self::JoinedLabels { .. } => "JOINED_LABELS",
+            Self::PoolShutDown => "POOL_SHUT_DOWN",
             Self::BadLink { .. } => "BAD_LINK",
             Self::HostUnmanaged { .. } => "HOST_UNMANAGED",
         }
@@ -135,6 +139,7 @@ impl ClusterRejection {
         match self {
             Self::NotEmpty { cluster, .. } => format!("cluster {cluster}"),
             Self::IsDefault => "cluster default".into(),
+            Self::PoolShutDown => "pool".into(),
             Self::BadLink { link, .. } => format!("link {link}"),
             Self::HostUnmanaged { host, .. } => format!("host {host}"),
             Self::CpuUnknown { host }
@@ -178,6 +183,7 @@ impl ClusterRejection {
                 format!("write `zone={other}` for the same zone, or choose a clearly different name")
             }
             Self::NotTheZone { .. } => "write `zone=NAME`".into(),
+            Self::PoolShutDown => "run `poolctl pool start`".into(),
             Self::BadLink { .. } => "`poolctl host link list` shows the links and their addresses".into(),
             Self::HostUnmanaged { host, .. } => {
                 format!("start poold there, or run `poolctl ha recover {host}`")

@@ -33,6 +33,7 @@ pub use admin::notification::{
     WebhookFormat,
 };
 pub use admin::oidc::{OIDC_USER_PREFIX, OidcMapping, OidcSettings};
+pub use admin::shutdown::Shutdown;
 pub use admin::user::{AccessToken, Confirmation, FOUNDER, Login, NO_KEY, OidcIdentity, Role, Totp, User};
 pub use backup::job::{
     BackupJob, BackupWork, Capture, JobAttempt, JobFailure, JobOrigin, Replacement, RestoreOptions,
@@ -235,6 +236,8 @@ pub struct PoolState {
     pub guest_leases: Table<VmId, GuestLease>,
     #[serde(default, skip_serializing_if = "is_default")]
     pub links: Table<HostId, HostLinks>,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub shutdown: Option<Shutdown>,
 }
 
 crate::declare_thread_safe!(PoolState);

@@ -21,6 +21,10 @@ impl Change<'_> {
             PoolCommand::HaResume => self.ha_resume(),
             PoolCommand::HaDisarm => self.ha_disarm(),
             PoolCommand::HaArm => self.ha_arm(),
+            PoolCommand::ShutDown => self.shut_down(),
+            PoolCommand::StartUp => self.start_up(),
+            PoolCommand::StopForShutdown { vm } => self.stop_for_shutdown(*vm),
+            PoolCommand::StartAfterShutdown { vm } => self.start_after_shutdown(*vm),
             PoolCommand::ShortenRecoveryTime { since } => self.shorten_recovery_time(*since),
             PoolCommand::StartBalance => self.start_balance(),
             PoolCommand::StartAutomaticBalance => self.start_automatic_balance(),
@@ -71,6 +75,10 @@ pub(crate) fn pool_feature(command: &PoolCommand) -> Feature {
     match command {
         PoolCommand::FailTask { .. } => Feature::NamedObstacles,
         PoolCommand::StartAutomaticBalance => Feature::AutomaticBalance,
+        PoolCommand::ShutDown
+        | PoolCommand::StartUp
+        | PoolCommand::StopForShutdown { .. }
+        | PoolCommand::StartAfterShutdown { .. } => Feature::PoolShutdown,
         PoolCommand::ShortenRecoveryTime { .. } => Feature::RecoveryTime,
         _ => Feature::Base,
     }
@@ -84,6 +92,8 @@ pub(crate) fn describe_pool(state: &PoolState, command: &PoolCommand) -> Option<
         PoolCommand::HaResume => ("ha.resume", pool()),
         PoolCommand::HaDisarm => ("ha.disarm", pool()),
         PoolCommand::HaArm => ("ha.arm", pool()),
+        PoolCommand::ShutDown => ("pool.shutdown", pool()),
+        PoolCommand::StartUp => ("pool.start", pool()),
         PoolCommand::StartBalance => ("balance.run", pool()),
         PoolCommand::CreateToken { .. } => ("token.create", "a join token".to_owned()),
         PoolCommand::RevokeToken { token } => ("token.revoke", token.to_string()),

@@ -9,6 +9,7 @@ mod oidc;
 mod pool;
 mod recovery_time;
 mod sessions;
+mod shutdown;
 mod ssh_keys;
 #[cfg(test)]
 mod tests;

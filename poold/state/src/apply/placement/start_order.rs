@@ -16,6 +16,7 @@ use crate::{
     rejection::{ObjectKind, Rejection, VmRejection},
     state::{Desired, EventKind, Group, GroupRule, PoolState, StartCause, StopMode, Vm},
 };
+use types::HostId;
 use types::{Epoch, VmId};
 
 /// Returns the longest time for which a stopping VM may delay the next one: its shutdown timeout plus the time to close
@@ -116,8 +117,8 @@ impl Change<'_> {
         if waits { self.time_ms } else { 0 }
     }
 
-    pub(crate) fn start_vm_in_order(&mut self, id: VmId) -> Applied {
-        let started = self.start_vm(id, None)?;
+    pub(crate) fn start_vm_in_order(&mut self, id: VmId, host: Option<HostId>) -> Applied {
+        let started = self.start_vm(id, host)?;
         let Some((group, _)) = self.state.order_of(id) else { return Ok(started) };
         let longest_ms = TURN_MS.saturating_mul(self.state.started_before(group, id).count() as u64);
         self.wait_for_turn(id, longest_ms)?;

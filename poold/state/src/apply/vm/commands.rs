@@ -48,7 +48,7 @@ impl Change<'_> {
                 self.clone_vm_snapshot(*snapshot, name, *disks)
             }
             VmCommand::VmStaysFrozen { vm, epoch } => self.vm_stays_frozen(*vm, *epoch),
-            VmCommand::StartVmInOrder { vm } => self.start_vm_in_order(*vm),
+            VmCommand::StartVmInOrder { vm } => self.start_vm_in_order(*vm, None),
             VmCommand::StopVmInOrder { vm } => self.stop_vm_in_order(*vm),
             VmCommand::GuestAgentResponded { vm, epoch } => self.vm_answers(*vm, *epoch),
             VmCommand::SuspendVm { vm } => self.suspend_vm(*vm),

@@ -1,6 +1,7 @@
 //! Operator commands for VMs: create, delete, start, stop, reboot, pause and resume. Configuration changes are in a
 //! module of their own.
 
+use crate::rejection::ClusterRejection;
 use crate::{
     apply::{Applied, Change, check_name, check_object_limit, find_mut, placement::search::check_up},
     command::CreateVm,
@@ -83,6 +84,9 @@ impl Change<'_> {
                 Desired::Stopped => Rejection::VmIsStopping { vm: vm.name.clone() },
                 Desired::Running | Desired::Paused => Rejection::VmAlreadyPlaced { vm: vm.name.clone() },
             });
+        }
+        if self.state.is_shut_down() {
+            return Err(ClusterRejection::PoolShutDown.into());
         }
         self.state.check_not_temporary(id)?;
         if !vm.spec.has_boot_source() {

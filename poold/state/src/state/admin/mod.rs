@@ -6,4 +6,5 @@ pub mod grant;
 pub mod nbd_policy;
 pub mod notification;
 pub mod oidc;
+pub mod shutdown;
 pub mod user;

@@ -5,4 +5,5 @@ mod grants;
 mod notifications;
 mod oidc;
 mod pool;
+mod shutdown;
 mod users;
