@@ -94,6 +94,7 @@ const MANUAL: &[&str] = &[
     "host drain h1",
     "host ok-to-stop h1 h2",
     "ha recover h2",
+    "host maintain h1 h2 --run true --no-reboot --wait 5m",
     "pool shutdown --run true",
     "pool start",
     "host link list",

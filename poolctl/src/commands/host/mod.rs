@@ -3,6 +3,7 @@
 mod check;
 pub(crate) mod disk;
 mod link;
+mod maintain;
 mod stop;
 mod system;
 mod token;
@@ -112,6 +113,12 @@ pub enum HostCommand {
         #[arg(long = "async")]
         detach: bool,
     },
+    /// Run a command on the hosts in turn, such as an upgrade with a reboot
+    ///
+    /// For each host, this checks that it may stop, drains it and runs the command. It then waits until the host has booted
+    /// and its replicas are in sync, and migrates its VMs back. It stops at the first problem. Repeat it to resume, from
+    /// any machine: the host label `rolling-maintenance` records the progress.
+    Maintain(maintain::MaintainArgs),
     /// Check whether hosts may be switched off together
     ///
     /// Exits with code 4 if the pool would lose its quorum, or a volume would stop accepting writes. The hosts' own VMs
@@ -184,6 +191,7 @@ pub enum HostCommand {
 pub async fn run(command: HostCommand, session: &mut Session) -> Result<(), Failure> {
     match command {
         HostCommand::Link(command) => link::run(command, session).await,
+        HostCommand::Maintain(arguments) => maintain::run(arguments, session).await,
         HostCommand::Token(command) => token::run(command, session).await,
         HostCommand::List { labels, state } => {
             let mut hosts =
