@@ -1,5 +1,6 @@
 //! Lease client: renews this host's lease and forwards its deadline to the VM processes.
 
+use super::held::Lease;
 use super::leader::Grant;
 use proto::v1::lease_service_client::LeaseServiceClient;
 
@@ -24,22 +25,6 @@ const RENEWALS_MAX: usize = 16;
 #[derive(Clone, Default)]
 pub struct LeaseClient {
     lease: watch::Sender<Lease>,
-}
-
-/// This host's lease, as of its last renewal.
-#[derive(Debug, Clone, Copy, Default)]
-pub(super) struct Lease {
-    /// Expiry on CLOCK_BOOTTIME, or 0 before the first lease.
-    pub(super) deadline_ns: u64,
-    length_ms: u64,
-}
-
-impl Lease {
-    /// Returns the deadline for a process of release 0.3 or older, whose vCPUs always get `fence_exit_ms` to stop. The
-    /// leader waits half a lease for that.
-    fn deadline_with(self, fence_exit_ms: u64) -> u64 {
-        self.deadline_ns.saturating_sub(fence_exit_ms.saturating_sub(self.length_ms / 2) * 1_000_000)
-    }
 }
 
 impl LeaseClient {
@@ -98,6 +83,9 @@ async fn renew_task(
     identity: &LeaseIdentity,
 ) {
     let Some(timing) = context.timing().await else { return };
+    if context.shutdown.run_until_cancelled(super::machine::await_fencing(context)).await.is_none() {
+        return;
+    }
     let mut lease = HostLease::new(&timing);
     let mut ticks = PollTimer::every(Duration::from_millis(timing.lease_renew_ms));
     let (answers, mut answered) = mpsc::channel(RENEWALS_MAX);
@@ -323,15 +311,5 @@ mod tests {
             |ttl_ms| LeaseGrant { ttl_ms, lease_ms: 10_000, applied: 7 }.quorum_time(20_000_000_000);
         assert_eq!(followed(9_600), Some(Duration::from_millis(19_600)));
         assert_eq!(followed(0), None, "it was not granted");
-    }
-
-    #[test]
-    fn an_older_process_has_exited_within_every_recovery_time() {
-        for ms in [5_000, 7_001, 9_000, 15_000, 300_000] {
-            let length_ms = pool_state::timing::Timing::default().with_recovery_time(ms).lease_ttl_ms;
-            let lease = Lease { deadline_ns: length_ms * 1_000_000, length_ms };
-            assert!(lease.deadline_with(3_000) / 1_000_000 + 3_000 <= ms);
-            assert_eq!(lease.deadline_with(3_000) == lease.deadline_ns, ms >= 9_000);
-        }
     }
 }

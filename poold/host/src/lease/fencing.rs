@@ -1,6 +1,6 @@
 //! Keeps the pool's record of whether this host's guests depend on its lease up to date.
 
-use super::client::Lease;
+use super::held::Lease;
 use crate::supervisor::{ProcessStatus, Supervisor};
 use pool_state::{command::HostCommand, state::Unfenced};
 use poold_core::context::NodeContext;

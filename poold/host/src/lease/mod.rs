@@ -20,7 +20,9 @@
 mod client;
 mod clocks;
 mod fencing;
+mod held;
 mod leader;
+mod machine;
 mod service;
 
 pub use client::{LeaseClient, LeaseIdentity, run_client};

@@ -1,0 +1,46 @@
+//! Tells a reboot from a data directory that was moved or copied to another machine.
+//!
+//! After a reboot, the host's old VM processes are gone, so it takes a lease and restarts them at once. On another
+//! machine, they may still run under the last lease.
+
+use pool_state::{PoolState, features::Feature};
+use poold_core::{context::NodeContext, identity::write_private};
+use std::fs;
+
+/// File in the data directory with the hash of [`SOURCES`] on the machine that held the last lease.
+const FILE: &str = "machine";
+
+/// A copy of the whole system disk differs only in the first, which not every machine has.
+const SOURCES: [&str; 2] = ["/sys/class/dmi/id/product_uuid", "/etc/machine-id"];
+
+/// Waits until no process on another machine holds a lease of this host.
+pub async fn await_fencing(context: &NodeContext) {
+    let ids = SOURCES.map(|path| fs::read(path).unwrap_or_default()).concat();
+    let (path, own, host) = (context.data_dir.join(FILE), blake3::hash(&ids).to_hex(), context.host);
+    let mut states = context.consensus.watch();
+    match fs::read(&path) {
+        Ok(last) if last == own.as_bytes() => return,
+        Ok(_) => {
+            tracing::warn!(
+                "the data directory was last used on another machine; waiting for the recovery time"
+            );
+            let is_fenced = |state: &PoolState| {
+                state.hosts.get(&host).is_none_or(|it| !it.is_up())
+                    && state.unmanaged_vms(host).next().is_none()
+            };
+            if !context.caught_up().await || states.wait_for(|state| is_fenced(state)).await.is_err() {
+                return std::future::pending().await;
+            }
+        }
+        Err(_) => {}
+    }
+    let record = async move {
+        if states.wait_for(|state| state.has_feature(Feature::RecoveryTime)).await.is_ok() {
+            let written = tokio::task::spawn_blocking(move || write_private(&path, own.as_bytes())).await;
+            if let Ok(Err(error)) = written {
+                tracing::warn!(%error, "can't record the identity of this machine");
+            }
+        }
+    };
+    tokio::spawn(context.shutdown.clone().run_until_cancelled_owned(record));
+}
