@@ -67,6 +67,9 @@ impl Owner {
         response: Response,
         data: Bytes,
     ) {
+        if let Some(connection) = self.peers.get_mut(&store).and_then(|peer| peer.connection.as_mut()) {
+            connection.is_silent = false;
+        }
         match response {
             Response::Answer { id, answer } => {
                 let connection = self.peers.get_mut(&store).and_then(|peer| peer.connection.as_mut());
@@ -213,7 +216,10 @@ impl Owner {
         for (store, peer) in &mut self.peers {
             let Some(connection) = &mut peer.connection else { continue };
             let late = connection.pending.extract_if(.., |_, ask| ask.deadline <= self.now);
-            expired.extend(late.map(|(_, ask)| (*store, ask.purpose)));
+            for (_, ask) in late {
+                connection.is_silent |= matches!(ask.purpose, Purpose::Read(_));
+                expired.push((*store, ask.purpose));
+            }
         }
         for (store, purpose) in expired {
             match purpose {

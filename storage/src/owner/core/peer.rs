@@ -87,6 +87,8 @@ pub struct Connection {
     pub flush_asked_at: Duration,
     /// Time at which the replica last made progress or was idle.
     pub progressed_at: Duration,
+    /// Whether a read has timed out, and nothing has arrived since. A hung local daemon keeps its connection open.
+    pub is_silent: bool,
 }
 
 /// A fully resynced replica that may enter the in-sync set at any moment. Writes wait for it as for a member.
@@ -213,6 +215,7 @@ impl Peer {
             flush_asked: Sequence(0),
             flush_asked_at: now,
             progressed_at: now,
+            is_silent: false,
         });
     }
 

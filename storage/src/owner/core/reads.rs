@@ -120,7 +120,8 @@ impl Owner {
         if idle.is_empty() {
             return;
         }
-        let readable = self.readable();
+        let mut readable = self.readable();
+        readable.sort_by_key(|store| self.peers[store].connection.as_ref().is_some_and(|it| it.is_silent));
         for id in idle {
             self.ask_read(id, &readable);
         }

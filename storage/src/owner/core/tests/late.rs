@@ -82,3 +82,18 @@ fn what_all_members_call_damaged_is_damaged() {
         assert_eq!((error, asked), (Some(VolumeError::Damaged { block: 0 }), 3));
     }
 }
+
+#[test]
+fn reads_avoid_a_hung_replica_until_it_answers() {
+    let mut script = Script::new(2);
+    let read = |script: &mut Script| {
+        script.command(READ);
+        script.asked.last().map(|(_, store, generation, _)| (*store, *generation)).unwrap()
+    };
+    let (store, generation) = read(&mut script);
+    wait(&mut script, Duration::from_secs(3));
+    assert_ne!(read(&mut script).0, store);
+    let response = Response::Watermark { written: Sequence(0), durable: Sequence(0), full: false };
+    script.input(Input::Received { store, generation, response, data: Bytes::new() });
+    assert_eq!(read(&mut script).0, store);
+}

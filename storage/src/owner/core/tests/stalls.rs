@@ -59,3 +59,11 @@ fn a_member_that_lags_after_each_return_is_paused() {
     script.run(Duration::from_secs(200));
     assert_eq!(script.left().len(), 3, "{:?}", script.left());
 }
+
+#[test]
+fn the_last_member_in_the_other_zone_stays_although_it_stalls() {
+    let mut script = Script::new(2);
+    script.owner.config.replicas[2].in_second_zone = true;
+    stutter(&mut script, 1, 60);
+    assert_eq!(script.left(), []);
+}
