@@ -114,6 +114,7 @@ export const POOL_RULES = {
   "unclaimed_keep_ms": { level: 5, effect: "Now", min: 86400000, max: 315619200000 },
   "nbd_listen": { level: 6, effect: "Now" },
   "resync_bytes_per_s": { level: 7, effect: "Now", min: 1048576, max: 1099511627776 },
+  "recovery_time_ms": { level: 7, effect: "Now", min: 5000, max: 300000 },
   "disk_balance": { level: 7, effect: "Now" },
   "balance_interval_ms": { level: 6, effect: "Now", min: 10000, max: 604800000 },
   "balance_threshold_percent": { level: 6, effect: "Now", min: 10, max: 100 },
