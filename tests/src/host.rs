@@ -125,19 +125,43 @@ impl Host {
     /// # Errors
     /// Fails in the same cases as [`Host::start_daemon`].
     pub fn start_daemon_with(&self, environment: &[(String, String)]) -> Result<()> {
-        let program = self.serve.first().context("the command of the daemon has a program")?;
-        self.start_daemon_as(Path::new(program), environment)
+        self.spawn_daemon(&[], None, environment)
     }
 
-    /// Starts `program` as the daemon, with the daemon's usual arguments.
-    fn start_daemon_as(&self, program: &Path, environment: &[(String, String)]) -> Result<()> {
+    /// Starts `poold` as after a boot of the machine: with a new boot ID, and an uptime of at most a second.
+    ///
+    /// # Errors
+    /// Fails if the daemon runs already.
+    pub fn boot(&self, poold: &Path) -> Result<()> {
+        const SCRIPT: &str = r#"cat /proc/sys/kernel/random/uuid >"$0" && mount --bind "$0" /proc/sys/kernel/random/boot_id &&
+            exec unshare --time --boottime "-$(cut -d. -f1 /proc/uptime)" "$@""#;
+        let id_file = self.log_path.with_extension("boot");
+        self.spawn_daemon(
+            &["unshare", "--mount", "sh", "-c", SCRIPT, &id_file.to_string_lossy()],
+            Some(poold),
+            &[],
+        )
+    }
+
+    fn spawn_daemon(
+        &self,
+        wrapper: &[&str],
+        poold: Option<&Path>,
+        environment: &[(String, String)],
+    ) -> Result<()> {
         if self.daemon().is_some() {
             bail!("the daemon of {} runs already", self.name);
         }
         let log = File::options().create(true).append(true).open(&self.log_path)?;
-        let mut command = Command::new(program);
+        let serve = self
+            .serve
+            .iter()
+            .map(Path::new)
+            .map(|word| poold.filter(|_| word.ends_with("poold")).unwrap_or(word));
+        let mut words = wrapper.iter().map(Path::new).chain(serve);
+        let mut command = Command::new(words.next().context("the command of the daemon has a program")?);
         command
-            .args(self.serve.iter().skip(1))
+            .args(words)
             .env("no_proxy", "*")
             .env("POOLD_QEMU", "none")
             .envs(self.environment.iter().chain(environment).cloned())
@@ -256,7 +280,7 @@ impl Host {
     /// Fails if the daemon can't be killed or started.
     pub fn restart_daemon_as(&self, program: &Path) -> Result<()> {
         self.kill9_daemon()?;
-        self.start_daemon_as(program, &[])
+        self.spawn_daemon(&[], Some(program), &[])
     }
 
     /// Kills the daemon and all VM and volume processes with SIGKILL, simulating a host crash.

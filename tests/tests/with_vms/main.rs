@@ -2,6 +2,7 @@
 //! dependencies.
 
 mod admin;
+mod availability;
 mod backup;
 mod cli;
 mod container;
