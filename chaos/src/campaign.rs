@@ -112,6 +112,9 @@ pub fn run(config: &Config) -> Result<Report> {
     run_watched(config, |pool, recorder| {
         let has_people = matches!(config.course, FaultMix::Mixed | FaultMix::People { .. });
         let people = has_people.then(|| People::new(pool, recorder, &vms)).transpose()?;
+        if config.course == FaultMix::Redundant {
+            crate::redundant::prepare(pool)?;
+        }
         start_vms(config, pool, recorder, &vms)?;
         recorder.add(Seen::Part { part: Part::Faults });
         let mut model = Model::new(pool, recorder, OtherLoad::Campaign, config.seed);

@@ -1,6 +1,6 @@
 //! The faults that can be injected into a pool, as plain data.
 
-use ::tests::Traffic;
+use ::tests::{Link, Traffic};
 use serde::{Deserialize, Serialize};
 
 use crate::mistake::Mistake;
@@ -142,6 +142,8 @@ pub enum Fault {
     RebootSwitch { order: u64, apart_ms: u64, away_ms: u64 },
     /// An operator makes a mistake and recovers from it; `nth` selects the variant.
     Mistake { mistake: Mistake, nth: u64 },
+    /// A fault or operation in a pool with two links and three zones.
+    Redundant { case: Redundant, victim: Victim, away_ms: u64 },
 }
 
 impl Fault {
@@ -193,6 +195,10 @@ impl Fault {
             Self::Gray { gray: Gray::ClosePort, .. } => "close port",
             Self::Gray { gray: Gray::Blackout, .. } => "blackout",
             Self::RebootSwitch { .. } => "reboot switch",
+            Self::Redundant { case: Redundant::CutLink(_), .. } => "cut link",
+            Self::Redundant { case: Redundant::KillZone, .. } => "kill zone",
+            Self::Redundant { case: Redundant::ShortenRecovery, .. } => "shorten recovery time",
+            Self::Redundant { case: Redundant::Maintain, .. } => "maintain host",
             Self::Mistake { mistake, .. } => mistake.name(),
         }
     }
@@ -226,8 +232,23 @@ impl Fault {
             | Self::RepeatCalls { away_ms, .. }
             | Self::Squeeze { away_ms, .. }
             | Self::Gray { away_ms, .. }
+            | Self::Redundant { away_ms, .. }
             | Self::RebootSwitch { away_ms, .. }
             | Self::FlipKept { away_ms, .. } => away_ms,
         }
     }
+}
+
+/// The faults of `--redundant` besides those of daemons.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Redundant {
+    /// One link of the host drops all frames.
+    CutLink(Link),
+    /// All hosts in its zone die.
+    KillZone,
+    /// The host is cut off with a long lease, and the recovery time is then set to its minimum.
+    ShortenRecovery,
+    /// `host maintain` takes the host through a command that stops its daemon for a while.
+    Maintain,
 }

@@ -38,6 +38,7 @@ pub mod pace;
 pub mod people;
 pub mod plan;
 pub mod pressure;
+mod redundant;
 pub mod report;
 pub mod scenario;
 pub mod series;

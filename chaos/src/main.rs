@@ -52,6 +52,9 @@ struct Arguments {
     /// Injects only gray faults, with default timing.
     #[arg(long, conflicts_with_all = ["people", "timing"])]
     gray: bool,
+    /// Fails links, zones and daemons of a pool with two links and three zones, with default timing.
+    #[arg(long, conflicts_with_all = ["people", "timing", "gray"])]
+    redundant: bool,
     /// Number of hosts in the pool.
     #[arg(long, default_value_t = 3)]
     hosts: usize,
@@ -243,6 +246,7 @@ fn config_of(seed: u64, duration: Duration, dir: PathBuf, arguments: &Arguments)
         course: match (arguments.people, arguments.gray) {
             (true, _) => FaultMix::Mixed,
             (_, true) => FaultMix::Gray,
+            _ if arguments.redundant => FaultMix::Redundant,
             _ => FaultMix::Machines,
         },
         hosts: arguments.hosts,
@@ -250,7 +254,8 @@ fn config_of(seed: u64, duration: Duration, dir: PathBuf, arguments: &Arguments)
         vms: arguments.vms,
         q35_vms: arguments.q35_vms.min(arguments.vms),
         ha: "restart".to_owned(),
-        timing: if arguments.gray { Profile::Default } else { arguments.timing }.timing(),
+        timing: if arguments.gray || arguments.redundant { Profile::Default } else { arguments.timing }
+            .timing(),
         dir,
     }
 }

@@ -1,5 +1,6 @@
 //! The nemesis: injects faults into the pool and undoes them.
 
+use crate::{fault::Redundant, redundant};
 use anyhow::{Context, Result, bail};
 use rand::SeedableRng;
 use rand::rngs::StdRng;
@@ -80,6 +81,7 @@ enum Undo {
         host: usize,
         squeezed: Squeezed,
     },
+    Redundant(usize),
 }
 
 /// Injects a fault, calling `announce` with the victim just before.
@@ -141,6 +143,7 @@ pub fn strike(pool: &Pool, vms: &[String], fault: Fault, announce: impl FnOnce(&
         | Fault::Squeeze { victim, .. }
         | Fault::FlipKept { victim, .. }
         | Fault::Gray { victim, .. }
+        | Fault::Redundant { victim, .. }
         | Fault::FlipBits { victim, .. } => {
             let host = find(pool, vms, victim)?;
             check_victim(pool, host, fault)?;
@@ -266,6 +269,7 @@ fn strike_host(pool: &Pool, host: &Host, fault: Fault) -> Result<Undo> {
             Undo::Release { host: index, squeezed: pressure::squeeze(host, mebibytes)? }
         }
         Fault::Gray { gray, .. } => strike_gray(pool, host, gray)?,
+        Fault::Redundant { case, .. } => strike_redundant(pool, host, case)?,
         Fault::FailDisk { .. }
         | Fault::SlowSyncs { .. }
         | Fault::ShiftClock { .. }
@@ -280,6 +284,16 @@ fn strike_host(pool: &Pool, host: &Host, fault: Fault) -> Result<Undo> {
         | Fault::Mistake { .. }
         | Fault::RebootSwitch { .. }
         | Fault::CutHalves { .. } => unreachable!("strikes no single host"),
+    })
+}
+
+fn strike_redundant(pool: &Pool, host: &Host, case: Redundant) -> Result<Undo> {
+    if let Err(error) = redundant::strike(pool, host, case) {
+        return redundant::undo(pool, host).and(Err(error));
+    }
+    Ok(match case {
+        Redundant::KillZone => Undo::StartDaemons(redundant::zone_of(pool, host.index())),
+        _ => Undo::Redundant(host.index()),
     })
 }
 
@@ -381,6 +395,7 @@ pub fn undo(pool: &Pool, recorder: &Recorder, struck: &ActiveFault) -> Result<()
         }
         Undo::ContinueVm(process) => process.signal(Signal::SIGCONT),
         Undo::Heal => pool.heal(),
+        Undo::Redundant(index) => redundant::undo(pool, pool.host(*index)),
         Undo::EmptyDisk { host, ballast } => {
             std::fs::remove_file(ballast).with_context(|| format!("remove {}", ballast.display()))?;
             let ill = pool.host(*host);

@@ -35,6 +35,8 @@ pub enum FaultMix {
     Mixed,
     /// Inject only operator mistakes, each `times` times.
     People { mistakes: Vec<Mistake>, times: u64 },
+    /// Faults of links, zones and daemons that a redundant pool outlasts, and its maintenance.
+    Redundant,
 }
 
 impl FaultMix {
@@ -44,6 +46,10 @@ impl FaultMix {
         match self {
             Self::Machines => Box::new(Plan::new(seed, scale)),
             Self::Gray => Box::new(Plan { gray_percent: 100, ..Plan::new(seed, scale) }),
+            Self::Redundant => {
+                let step = move |fault| Step { gap_ms: scale.lost_ms, settle: true, fault, also: None };
+                Box::new(crate::redundant::faults(seed, scale.vms, scale.lost_ms).map(step))
+            }
             Self::Mixed => Box::new(Plan::new(seed, scale).with_people()),
             Self::People { mistakes, times } => Box::new(only(mistakes, seed, *times).into_iter()),
         }

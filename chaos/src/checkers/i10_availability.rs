@@ -17,11 +17,13 @@ use serde::Serialize;
 
 use super::Violation;
 use super::interruptions::{self, Interruption};
-use crate::fault::{Fault, Gray};
+use crate::fault::{Fault, Gray, Redundant};
 use crate::observation::{Observation, Seen};
 
 const DEFAULT_LOST_MS: u64 = 15_000;
 const STALL_MS_MAX: u64 = 10_000;
+/// Longest write stall when one of several links fails.
+const LINK_STALL_MS_MAX: u64 = 3_000;
 const RESUME_MS_MAX: u64 = 5_000;
 const STORAGE_CUT_MS_MAX: u64 = 45_000;
 const BLACKOUT_MS_MAX: u64 = 60_000;
@@ -53,7 +55,12 @@ impl<'a> Injected<'a> {
         let mut words = self.struck.split(' ');
         match (self.fault, words.next(), words.next()) {
             (Fault::Mistake { .. } | Fault::Gray { gray: Gray::Blackout, .. }, ..) => Scope::Pool,
-            (Fault::CutOneWay { .. } | Fault::CutPair { .. }, ..) => Scope::Link(self.from_ms),
+            (Fault::Redundant { case: Redundant::KillZone | Redundant::ShortenRecovery, .. }, ..) => {
+                Scope::Pool
+            }
+            (Fault::CutOneWay { .. } | Fault::CutPair { .. } | Fault::Redundant { .. }, ..) => {
+                Scope::Link(self.from_ms)
+            }
             (_, Some("host"), Some(name)) => Scope::Host(name),
             (_, Some("vm"), Some(name)) => Scope::Vm(name),
             _ => Scope::Pool,
@@ -146,10 +153,17 @@ fn excess(
             }
             _ => None,
         });
-    if is_hit || !is_tolerable || healthy.is_some_and(|count| count < 2) {
+    // A guest that is paused for a migration needs its daemon.
+    let only_lacks_daemon = gap.targets.is_empty()
+        && faults.iter().all(|it| matches!(it.fault, Fault::KillDaemon { .. } | Fault::StopDaemon { .. }));
+    let has_spare_link =
+        matches!(faults, [Injected { fault: Fault::Redundant { case: Redundant::CutLink(_), .. }, .. }]);
+    if (is_hit && !only_lacks_daemon) || !is_tolerable || healthy.is_some_and(|count| count < 2) {
         return None;
     }
-    restart.or_else(|| gap.paused_until_ms.map(|_| "was paused".to_owned())).or_else(|| stall(STALL_MS_MAX))
+    restart
+        .or_else(|| gap.paused_until_ms.map(|_| "was paused".to_owned()))
+        .or_else(|| stall(if has_spare_link { LINK_STALL_MS_MAX } else { STALL_MS_MAX }))
 }
 
 fn is_on_sick_host(gap: &Interruption<'_>, faults: &[Injected<'_>]) -> bool {
@@ -248,6 +262,17 @@ mod tests {
         assert!(found(&[], 3_000, &reboot()).contains("was restarted"));
         let link = Fault::CutOneWay { victim: Victim::Leader, to: 1, away_ms: 0 };
         assert!(found(&[(link, "host h1")], 3_000, &reboot()).contains("was restarted"));
+    }
+
+    #[test]
+    fn neither_a_hung_daemon_nor_a_redundant_link_is_an_excuse() {
+        let (victim, away_ms) = (Victim::Leader, 0);
+        let daemon = [(Fault::StopDaemon { victim, away_ms }, "host h1")];
+        assert!(found(&daemon, 3_000, &reboot()).contains("was restarted"));
+        let case = Redundant::CutLink(::tests::Link::Main);
+        let link = [(Fault::Redundant { case, victim, away_ms }, "host h1")];
+        assert_eq!(found(&link, 3_000, &[]), "");
+        assert!(found(&link, 3_001, &[]).contains("no write for 3001 ms"));
     }
 
     #[test]

@@ -232,6 +232,12 @@ static STEPS: &[Step] = &[
     })
     .needs(PROGRAMS)
     .long(),
+    Step::new("long-chaos-redundant", "a campaign against links, zones and daemons", || {
+        chaos(&["--redundant", "--vms", "1", "--q35-vms", "1", "--minutes", "10"])
+    })
+    .tools(&[Q35])
+    .needs(PROGRAMS)
+    .long(),
     Step::new("long-chaos-q35", "a campaign with VMs of both machines", || {
         chaos(&["--q35-vms", "1", "--minutes", "10"])
     })
