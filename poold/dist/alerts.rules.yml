@@ -234,3 +234,27 @@ groups:
         annotations:
           summary: 'the pool had no quorum for 10 s or more; sent once afterwards, with the guests that paused or restarted'
           description: 'check these guests, and find the cause in `poolctl event list` and the hosts'' logs'
+      - alert: PoolHostUnmanaged
+        expr: 'max by (alert) (pool_alerts{alert="host-unmanaged"}) > 0'
+        for: 0s
+        labels:
+          severity: critical
+        annotations:
+          summary: 'a host''s daemon does not respond, but its VMs still run'
+          description: 'start poold there, or restart its VMs elsewhere with `poolctl ha recover NAME`'
+      - alert: PoolLinkDown
+        expr: 'max by (alert) (pool_alerts{alert="link-down"}) > 0'
+        for: 0s
+        labels:
+          severity: warning
+        annotations:
+          summary: 'hosts don''t reach each other on one of their links, so their traffic uses another'
+          description: '`poolctl host link list`; check the cable, the switch and the firewall of that link'
+      - alert: PoolZoneAtRisk
+        expr: 'max by (alert) (pool_alerts{alert="zone-at-risk"}) > 0'
+        for: 0s
+        labels:
+          severity: warning
+        annotations:
+          summary: 'the pool has zones, but the loss of one would cost it its quorum, or stop the writes to a volume'
+          description: '`poolctl ha plan --fail-zone ZONE` lists the VMs and volumes; add a witness, hosts or replicas'
