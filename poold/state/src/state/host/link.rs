@@ -12,7 +12,7 @@ pub struct Link<'a> {
     pub address: SocketAddr,
 }
 
-/// What the pool knows about a host's links besides the addresses in its `poold.toml`.
+/// A host's replicated link state. It excludes the addresses in its `poold.toml`.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct HostLinks {
     /// The addresses that operators have added, by link.
