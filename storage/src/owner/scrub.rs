@@ -64,9 +64,11 @@ struct ReplicaScrub {
 }
 
 impl ReplicaScrub {
-    /// Returns the lowest cursor and its index.
+    /// Returns the lowest cursor and its index. Among equals, the newest view goes first: it is often empty, and would
+    /// otherwise stay behind, so that a snapshot operation repeats a step.
     fn next(&self) -> Option<(BlockIndex, usize)> {
-        self.cursors.iter().enumerate().filter_map(|(index, (_, next))| Some(((*next)?, index))).min()
+        let cursors = self.cursors.iter().enumerate().rev();
+        cursors.filter_map(|(index, (_, next))| Some(((*next)?, index))).min_by_key(|(next, _)| *next)
     }
 
     /// Adopts a lineage. Its new and changed views begin at block `from`.

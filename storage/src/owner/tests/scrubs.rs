@@ -39,6 +39,24 @@ async fn a_scrub_reads_each_block_once_across_a_restart_and_snapshots() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_empty_snapshot_does_not_set_a_scrub_back_when_its_parent_is_deleted() {
+    let cluster = Cluster::start().await;
+    let volume = cluster.own().await;
+    volume.write(at(0), vec![1; 256 * BLOCK_BYTES].into()).await.unwrap();
+    volume.write(at(256), block(1)).await.unwrap();
+    volume.snapshot(SnapshotId(1)).await.unwrap();
+    volume.snapshot(SnapshotId(2)).await.unwrap();
+    let mut deletion = Some(volume.delete_snapshot(SnapshotId(1)));
+    let options = ScrubOptions { store: Some(store(0)), ..ScrubOptions::default() };
+    let scrub = volume.scrub(options, |progress, _| {
+        if let Some(deletion) = deletion.take_if(|_| progress.checked > 0) {
+            tokio::task::block_in_place(|| tokio::runtime::Handle::current().block_on(deletion)).unwrap();
+        }
+    });
+    assert_eq!(scrub.await.unwrap().checked, 257);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_scrub_fails_if_a_replica_stays_away() {
     let mut cluster = Cluster::start().await;
     let (_volume, scrub) = scrubbing(&cluster).await;
