@@ -85,8 +85,9 @@ pub fn mount(disk: &Disk, wanted: Option<FileSystem>, capability: &Capability, s
         }
     }
     remove_marker(staging)?;
+    // Volumes are thin, and a node's `fstrim` timer misses kubelet's mounts. A later `nodiscard` takes precedence.
     // A clone has the UUID of its origin, which may be mounted on the same node.
-    let base = if kind == FileSystem::Xfs { "nouuid" } else { "defaults" };
+    let base = if kind == FileSystem::Xfs { "discard,nouuid" } else { "discard" };
     let options = capability.options.iter().fold(base.to_owned(), |all, option| all + "," + option);
     run(Command::new("mount").args(["-t", kind.name(), "-o", &options]).arg(&disk.path).arg(staging))
 }

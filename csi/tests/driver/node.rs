@@ -106,6 +106,7 @@ fn file_system(driver: &mut Driver, kind: &'static str) -> Result<()> {
     driver.restart()?;
     driver.ok(PUBLISH, &read_only(&volume.publish("a reader")));
     sh("echo kept > pod/file; grep kept 'a reader/file'; findmnt /run/pod | grep nosuid,noatime")?;
+    sh("findmnt /run/pod | grep -w discard")?;
     assert!(fs::write("/run/a reader/file", "").is_err());
     driver.fails(STAGE, &using(&volume.stage(), capability("block")), AlreadyExists);
     driver.fails(PUBLISH, &read_only(&volume.publish("pod")), AlreadyExists);
