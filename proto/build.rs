@@ -32,9 +32,12 @@ const JSON_MESSAGES: &[&str] = &[
     "ContainerSpec",
     "ContainerStatus",
     "Disk",
+    "DroppedFrames",
     "Event",
     "Figures",
     "FiguresPoint",
+    "Firewall",
+    "FirewallExplanation",
     "Grant",
     "Group",
     "HaPlanResponse",
@@ -53,9 +56,13 @@ const JSON_MESSAGES: &[&str] = &[
     "Migration",
     "MigrationPlan",
     "MigrationRecord",
+    "Names",
     "Network",
     "NetworkAtHost",
+    "NetworkRouter",
     "Nic",
+    "NicFilterStats",
+    "NicOptions",
     "NotificationChannel",
     "NotificationChannelSpec",
     "Oidc",
@@ -65,6 +72,7 @@ const JSON_MESSAGES: &[&str] = &[
     "PcSpec",
     "PlannedMove",
     "Pool",
+    "PortForward",
     "Registry",
     "Replica",
     "ReplicaSync",
@@ -85,6 +93,7 @@ const JSON_MESSAGES: &[&str] = &[
     "VmBackup",
     "VmExplanation",
     "VmGuest",
+    "VmImport",
     "VmSeed",
     "VmSnapshot",
     "VmSpec",
@@ -134,6 +143,9 @@ const KEYS: &[(&str, &str)] = &[
     ("MigrationRecord.pages", "serialize_with = \"crate::json::or_default\""),
     ("RoundRecord.pages", "serialize_with = \"crate::json::or_default\""),
     ("Network.id", "serialize_with = \"crate::json::network\""),
+    ("Network.router", "skip_serializing_if = \"Option::is_none\""),
+    ("Nic.filter", "skip_serializing_if = \"Option::is_none\""),
+    ("Nic.options", "skip_serializing_if = \"Option::is_none\""),
     ("OidcSpec.client_secret", "skip"),
     // Leave the supported feature level out of the pool's JSON; only `poolctl upgrade status` shows it.
     ("Pool.feature_level_supported", "skip"),
@@ -154,6 +166,7 @@ const KEYS: &[(&str, &str)] = &[
     ("Vm.id", "serialize_with = \"crate::json::vm\""),
     ("Vm.notes", "skip"),
     ("Vm.undo_until_ms", "skip_serializing_if = \"Option::is_none\""),
+    ("Vm.warm_import", "skip_serializing_if = \"Option::is_none\""),
     ("VmSpec.container", "skip_serializing_if = \"Option::is_none\""),
     ("VmSnapshot.id", "serialize_with = \"crate::json::vm_snapshot\""),
     ("Volume.backup_held_bytes", "skip_serializing_if = \"Option::is_none\""),
@@ -200,6 +213,11 @@ fn main() -> Result<(), Box<dyn Error>> {
     for message in ["Metadata", "Secret", "SetMetadataRequest", "Template", "Vm", "Volume"] {
         builder = builder.btree_map(format!(".pool.v1.{message}.labels"));
     }
+    builder = builder
+        .message_attribute(".pool.v1.Names", "#[serde(transparent)]")
+        .btree_map(".pool.v1.ContainerStatus.used_percent");
+    builder =
+        builder.message_attribute(".pool.v1.NicOptions", "#[derive(serde::Deserialize)] #[serde(default)]");
     builder.compile_fds(descriptors)?;
     Ok(())
 }

@@ -71,6 +71,8 @@ pub struct Config {
     pub vms: usize,
     /// Number of these VMs that run on the q35 machine, with a TPM and an emulated CPU.
     pub q35_vms: usize,
+    /// Whether each host has the router of a private network.
+    pub routers: bool,
     /// High-availability policy of the VMs: `restart` or `none`.
     pub ha: String,
     /// Timing profile of the pool.
@@ -116,9 +118,16 @@ pub fn run(config: &Config) -> Result<Report> {
             crate::redundant::prepare(pool)?;
         }
         start_vms(config, pool, recorder, &vms)?;
-        recorder.add(Seen::Part { part: Part::Faults });
         let mut model = Model::new(pool, recorder, OtherLoad::Campaign, config.seed);
-        disturb(config, pool, recorder, &vms, people.as_ref(), &mut model);
+        let mut faults = || {
+            recorder.add(Seen::Part { part: Part::Faults });
+            disturb(config, pool, recorder, &vms, people.as_ref(), &mut model);
+        };
+        if config.routers {
+            crate::routers::watch(pool, recorder, faults)?;
+        } else {
+            faults();
+        }
         finale::run_beside(pool, recorder, &vms, || model.finish())
     })
 }

@@ -67,6 +67,7 @@ pub fn run(scenario: &Scenario, dir: PathBuf) -> Result<Report> {
         spares,
         vms: 1,
         q35_vms: scenario.q35.into(),
+        routers: false,
         ha,
         timing,
         dir,

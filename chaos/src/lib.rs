@@ -40,6 +40,7 @@ pub mod plan;
 pub mod pressure;
 mod redundant;
 pub mod report;
+mod routers;
 pub mod scenario;
 pub mod series;
 pub mod stamps;

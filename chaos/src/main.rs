@@ -55,6 +55,9 @@ struct Arguments {
     /// Fails links, zones and daemons of a pool with two links and three zones, with default timing.
     #[arg(long, conflicts_with_all = ["people", "timing", "gray"])]
     redundant: bool,
+    /// Gives each host the router of a private network, and checks that none runs twice.
+    #[arg(long, conflicts_with = "people")]
+    routers: bool,
     /// Number of hosts in the pool.
     #[arg(long, default_value_t = 3)]
     hosts: usize,
@@ -253,6 +256,7 @@ fn config_of(seed: u64, duration: Duration, dir: PathBuf, arguments: &Arguments)
         spares: if arguments.people { people::SPARES } else { 0 },
         vms: arguments.vms,
         q35_vms: arguments.q35_vms.min(arguments.vms),
+        routers: arguments.routers,
         ha: "restart".to_owned(),
         timing: if arguments.gray || arguments.redundant { Profile::Default } else { arguments.timing }
             .timing(),
@@ -276,6 +280,7 @@ fn make_mistakes(names: &[String], times: u64, seed: u64, dir: Option<PathBuf>) 
         spares: people::SPARES,
         vms: 1,
         q35_vms: 0,
+        routers: false,
         ha: "restart".to_owned(),
         timing: Profile::Fast.timing(),
         dir,
@@ -321,6 +326,7 @@ fn attach_to(arguments: AttachArguments) -> Result<ExitCode> {
         spares: 0,
         vms: arguments.vms,
         q35_vms: 0,
+        routers: false,
         ha: "restart".to_owned(),
         timing: arguments.timing.timing(),
         dir,

@@ -94,6 +94,8 @@ pub enum Seen {
     Task { id: String, kind: String, state: String },
     /// A migration ended or was refused.
     Migration { vm: String, outcome: String, blackout_ms: Option<f64>, total_ms: Option<f64> },
+    /// The number of probes so far that a network's router answered, and that a second one answered too.
+    Router { network: String, answered: usize, twice: u32 },
     /// An object, process or file remains after everything was deleted.
     Leftover { kind: String, name: String },
     /// A program exited unexpectedly or reported a broken invariant.

@@ -1,9 +1,11 @@
-//! The event loop. Each turn advances all parts without blocking, and an idle agent has no timer.
+//! The event loop. Each turn advances all parts without blocking, and an idle agent wakes only to sample its disks.
 
 use crate::calls::Calls;
 use crate::child::{self, Place, SETUP_FAILED};
 use crate::machine::Machine;
+use crate::machine::clock::Clock;
 use crate::machine::devices::DeviceEvent;
+use crate::machine::usage::Usage;
 use crate::qemu_agent::QemuAgent;
 use crate::streams::log::Log;
 use crate::streams::port::Port;
@@ -29,6 +31,7 @@ pub struct Agent<'a> {
     port: Port,
     supervisor: Supervisor<'a>,
     calls: Calls<'a>,
+    usage: Usage<'a>,
     qemu_agent: QemuAgent,
     child_signals: SignalFd,
     last_request: Instant,
@@ -45,11 +48,13 @@ impl<'a> Agent<'a> {
         if let Err(error) = &machine.mounted {
             supervisor.fail(Instant::now(), SETUP_FAILED, format!("{error:#}"), &mut log);
         }
+        let clock = Clock::new(machine.corrector);
         Ok(Self {
             machine,
             port: Port::new(port),
             supervisor,
-            calls: Calls::new(settings, log),
+            calls: Calls::new(settings, log, clock),
+            usage: Usage::new(settings),
             qemu_agent: QemuAgent::default(),
             child_signals: SignalFd::with_flags(&signals, SfdFlags::SFD_NONBLOCK | SfdFlags::SFD_CLOEXEC)?,
             last_request: Instant::now(),
@@ -76,6 +81,7 @@ impl<'a> Agent<'a> {
                 }
                 wait.until([deadline]);
             }
+            wait.until(self.usage.deadline);
             wait.readable(&self.child_signals);
             self.machine.devices.watch(&mut wait);
             self.machine.network.watch(&mut wait);
@@ -139,9 +145,13 @@ impl<'a> Agent<'a> {
 
     fn advance(&mut self, now: Instant) {
         self.machine.network.advance(now);
-        self.supervisor.advance(now, &self.machine.network, &mut self.calls.log);
+        self.supervisor.advance(now, &self.machine.network, &self.calls.hosts, &mut self.calls.log);
         let mut status = self.supervisor.status();
         status.mounted = self.machine.mounted.is_ok();
+        if status.mounted {
+            self.usage.advance(now);
+            status.used_percent.clone_from(&self.usage.percent);
+        }
         if status.problem.is_empty() {
             status.problem = self.machine.network.problem().unwrap_or_default();
         }

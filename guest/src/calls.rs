@@ -1,5 +1,6 @@
 //! Answers the host's requests. Since all are idempotent, a long poll is simply evaluated again in each turn of the loop.
 
+use crate::machine::clock::Clock;
 use crate::standby::Standby;
 use crate::streams::log::Log;
 use crate::streams::port::Port;
@@ -10,6 +11,7 @@ use guest_protocol::{
 };
 use nix::unistd::Pid;
 use std::collections::BTreeMap;
+use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 /// Bounds the memory of the sessions' windows to 64 MiB.
@@ -25,6 +27,9 @@ pub struct Calls<'a> {
     settings: &'a Settings,
     standby: Option<Standby>,
     pub log: Log,
+    /// The latest lines of `/etc/hosts` for other VMs.
+    pub hosts: Rc<String>,
+    clock: Clock,
     sessions: BTreeMap<String, Session>,
     waiting: Vec<Call>,
     /// The container's first process, while it runs.
@@ -41,12 +46,14 @@ struct Call {
 }
 
 impl<'a> Calls<'a> {
-    pub fn new(settings: &'a Settings, log: Log) -> Self {
+    pub fn new(settings: &'a Settings, log: Log, clock: Clock) -> Self {
         let (sessions, waiting, status) = Default::default();
         Self {
             settings,
             standby: None,
             log,
+            hosts: Rc::new(settings.hosts.clone()),
+            clock,
             sessions,
             waiting,
             init: None,
@@ -92,6 +99,10 @@ impl<'a> Calls<'a> {
     }
 
     pub fn accept(&mut self, now: Instant, id: u64, request: Request, data: Vec<u8>) {
+        // The supervisor must see the lines in this turn of the loop, and it runs before the calls are answered.
+        if request == Request::SetHosts {
+            self.hosts = Rc::new(String::from_utf8_lossy(&data).into_owned());
+        }
         let bytes: usize = self.waiting.iter().map(|call| call.data.len()).sum();
         let wait_ms = match request {
             _ if self.waiting.len() >= WAITING_MAX || bytes + data.len() > WAITING_BYTES_MAX => 0,
@@ -100,7 +111,12 @@ impl<'a> Calls<'a> {
             | Request::Logs { wait_ms, .. }
             | Request::Read { wait_ms, .. }
             | Request::Write { wait_ms, .. } => wait_ms.min(WAIT_MS_MAX),
-            Request::Start { .. } | Request::Close { .. } | Request::Unknown => 0,
+            Request::Start { .. }
+            | Request::Close { .. }
+            | Request::ReadClock
+            | Request::AdjustClock { .. }
+            | Request::SetHosts
+            | Request::Unknown => 0,
         };
         self.waiting.push(Call { id, request, data, deadline: now + Duration::from_millis(wait_ms) });
     }
@@ -172,6 +188,11 @@ impl<'a> Calls<'a> {
                 self.sessions.remove(session);
                 return Some((Response::Done, Vec::new()));
             }
+            Request::ReadClock => return Some((Response::Clock { time_ns: self.clock.read() }, Vec::new())),
+            Request::AdjustClock { time_ns, offset_ns } => {
+                return Some(conclude(self.clock.adjust(*time_ns, *offset_ns)));
+            }
+            Request::SetHosts => return Some((Response::Done, Vec::new())),
             Request::Unknown => {
                 return Some(refuse(
                     Refusal::Unsupported,
@@ -218,6 +239,13 @@ impl<'a> Calls<'a> {
             },
         }
         (Response::Done, Vec::new())
+    }
+}
+
+fn conclude(result: anyhow::Result<()>) -> Answer {
+    match result {
+        Ok(()) => (Response::Done, Vec::new()),
+        Err(error) => refuse(Refusal::Failed, &format!("{error:#}")),
     }
 }
 

@@ -9,7 +9,7 @@
 
 use crate::child::{self, Place, SETUP_FAILED};
 use crate::health::Checker;
-use crate::inside::names::{self, Lease};
+use crate::inside::names::{self, Names};
 use crate::inside::{command, start};
 use crate::machine::{self, network::Network};
 use crate::streams::log::Log;
@@ -23,6 +23,7 @@ use nix::unistd::Pid;
 use std::fs::File;
 use std::os::unix::process::ExitStatusExt as _;
 use std::process::ExitStatus;
+use std::rc::Rc;
 use std::time::{Duration, Instant};
 use types::container::{ContainerKind, RestartPolicy};
 
@@ -35,6 +36,9 @@ const STOP_TIMEOUT_MS: u64 = 10_000;
 
 /// The pause before the agent's login prompt appears, or appears again.
 const GETTY_DELAY: Duration = Duration::from_secs(1);
+
+/// The pause after a failure to write the name files, as on a full disk.
+const REWRITE_DELAY: Duration = Duration::from_secs(10);
 
 pub struct Supervisor<'a> {
     settings: &'a Settings,
@@ -58,8 +62,11 @@ struct Run<'a> {
     /// The report pipe, until the process executes the command or fails.
     setup: Option<File>,
     report: String,
-    /// The leases that the container's files reflect.
-    leases: Vec<Lease>,
+    /// The names that the container's files reflect.
+    names: Names,
+    /// The child that writes newer names. There is only one, so that the newest are written last.
+    writer: Option<(Pid, Names)>,
+    rewrite_at: Option<Instant>,
     checker: Option<Checker<'a>>,
     getty: Option<Pid>,
     getty_at: Option<Instant>,
@@ -111,7 +118,8 @@ impl<'a> Supervisor<'a> {
                 run.setup.iter().for_each(|pipe| wait.readable(pipe));
                 wait.until(run.kill_at);
                 if run.is_running() && !run.is_stopping {
-                    wait.until(run.checker.iter().map(Checker::deadline).chain(run.getty_at));
+                    run.checker.iter().for_each(|checker| checker.watch(wait));
+                    wait.until(run.getty_at.into_iter().chain(run.rewrite_at));
                 }
             }
             Phase::Backoff(deadline) => wait.until([*deadline]),
@@ -119,14 +127,15 @@ impl<'a> Supervisor<'a> {
         }
     }
 
-    pub fn advance(&mut self, now: Instant, network: &Network, log: &mut Log) {
+    pub fn advance(&mut self, now: Instant, network: &Network, hosts: &Rc<String>, log: &mut Log) {
+        let names = Names { leases: network.leases(), hosts: hosts.clone() };
         match &mut self.phase {
             Phase::Booting if !network.is_pending() => machine::drop_caches(),
             Phase::Backoff(deadline) if now >= *deadline => self.history.restarts += 1,
-            Phase::Alive(run) => return run.advance(now, self.settings, network.leases()),
+            Phase::Alive(run) => return run.advance(now, self.settings, names),
             _ => return,
         }
-        match Run::start(now, self.settings, network.leases(), log) {
+        match Run::start(now, self.settings, names, log) {
             Ok(run) => self.phase = Phase::Alive(Box::new(run)),
             Err(error) => self.fail(now, SETUP_FAILED, format!("{error:#}"), log),
         }
@@ -155,6 +164,11 @@ impl<'a> Supervisor<'a> {
         if pid != run.pid {
             run.checker.iter_mut().for_each(|checker| checker.reaped(now, pid, code));
             run.power_off.take_if(|command| *command == pid && code != 0);
+            match run.writer.take_if(|(writer, _)| *writer == pid) {
+                Some((_, names)) if code == 0 => run.names = names,
+                Some(_) => run.rewrite_at = Some(now + REWRITE_DELAY),
+                None => {}
+            }
             if run.getty.take_if(|getty| *getty == pid).is_some() {
                 run.getty_at = Some(now + GETTY_DELAY);
             }
@@ -195,7 +209,7 @@ impl<'a> Supervisor<'a> {
 }
 
 impl<'a> Run<'a> {
-    fn start(now: Instant, settings: &'a Settings, leases: Vec<Lease>, log: &Log) -> Result<Self> {
+    fn start(now: Instant, settings: &'a Settings, names: Names, log: &Log) -> Result<Self> {
         let (setup, report) = sys::output_pipe()?;
         let is_systemd = start::runs_systemd(settings);
         let has_getty = || sys::root_text("/etc/inittab").is_some_and(|text| command::serves_console(&text));
@@ -203,13 +217,15 @@ impl<'a> Run<'a> {
         Ok(Self {
             oom_kills: oom_kills(),
             pid: child::spawn(Place::NewContainer, log.stdio(), Some(&report), |report| {
-                start::run(settings, &leases, report)
+                start::run(settings, &names, report)
             })?,
             started: now,
             is_systemd,
             setup: Some(setup),
             report: String::new(),
-            leases,
+            names,
+            writer: None,
+            rewrite_at: None,
             checker: Checker::new(now, &settings.process),
             getty: None,
             getty_at: needs_getty.then(|| now + GETTY_DELAY),
@@ -231,7 +247,7 @@ impl<'a> Run<'a> {
         self.setup.is_none() && self.failure().is_none()
     }
 
-    fn advance(&mut self, now: Instant, settings: &Settings, leases: Vec<Lease>) {
+    fn advance(&mut self, now: Instant, settings: &Settings, names: Names) {
         self.read_report();
         if self.kill_at.take_if(|deadline| now >= *deadline).is_some() {
             child::signal(self.pid, libc::SIGKILL);
@@ -243,9 +259,11 @@ impl<'a> Run<'a> {
         if self.getty_at.take_if(|deadline| now >= *deadline).is_some() {
             self.getty = self.spawn(command::getty);
         }
-        if leases != self.leases {
-            self.spawn(|| names::write(settings, &leases));
-            self.leases = leases;
+        self.rewrite_at.take_if(|deadline| now >= *deadline);
+        if names != self.names && self.writer.is_none() && self.rewrite_at.is_none() {
+            // A change of other VMs must not undo an application's own `resolv.conf`.
+            let write = if names.leases == self.names.leases { names::write_hosts } else { names::write };
+            self.writer = self.spawn(|| write(settings, &names)).map(|pid| (pid, names));
         }
     }
 

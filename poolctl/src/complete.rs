@@ -36,6 +36,7 @@ fn kind_of(value: &str) -> Option<Kind> {
         "CHANNEL" => Kind::Channel,
         "CLUSTER" => Kind::Cluster,
         "NETWORK" | "NETWORK|MAC" => Kind::Network,
+        "RULESET" => Kind::Firewall,
         "USER" => Kind::User,
         "TASK" => Kind::Task,
         "MIGRATION" => Kind::Migration,

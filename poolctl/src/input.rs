@@ -66,14 +66,17 @@ pub async fn read_value(option: &str, path: Option<PathBuf>) -> Result<Option<St
 /// Fails if the input can't be read or there is no space for the temporary copy.
 pub fn open(path: &Path) -> io::Result<File> {
     let mut input = open_once(path)?;
+    if is_seekable(&input, path)? { Ok(input) } else { copy_to_temp_file(&mut input) }
+}
+
+/// Returns whether an input is a block device or an unread file. Any other must be read from its current position.
+///
+/// # Errors
+/// Fails if the input can't be examined.
+pub fn is_seekable(mut input: &File, path: &Path) -> io::Result<bool> {
     let kind = input.metadata()?.file_type();
     let is_named_device = kind.is_block_device() && path != Path::new(STANDARD);
-    // Use the input directly only if it is a block device or an unread file. Otherwise copy it from its current
-    // position.
-    if is_named_device || kind.is_file() && input.stream_position()? == 0 {
-        return Ok(input);
-    }
-    copy_to_temp_file(&mut input)
+    Ok(is_named_device || kind.is_file() && input.stream_position()? == 0)
 }
 
 /// Opens an input for a single sequential read, such as a short text.
@@ -112,7 +115,7 @@ fn is_inherited_pipe(path: &Path) -> bool {
 }
 
 /// Copies a stream to a sparse, unnamed temporary file, because image readers need random access.
-fn copy_to_temp_file(input: &mut File) -> io::Result<File> {
+pub fn copy_to_temp_file(input: &mut impl io::Read) -> io::Result<File> {
     let no_room = |error: io::Error| {
         let folder = std::env::temp_dir();
         io::Error::new(

@@ -6,7 +6,7 @@
 //! ```
 //! Signals that were ignored at startup stay ignored, because `nohup` and shells rely on that for background jobs.
 
-use nix::sys::signal::{SigSet, Signal};
+use nix::sys::signal::{SigSet, SigmaskHow, Signal};
 use std::{fs, process::ExitCode, thread, time::Duration};
 use tokio::sync::oneshot;
 
@@ -57,6 +57,17 @@ fn ignored() -> u64 {
     let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
     let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
     mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok()).unwrap_or(0)
+}
+
+/// Starts a child process that reacts to Ctrl-C, instead of inheriting the mask of [`watch`].
+///
+/// # Errors
+/// Fails if `spawn` does.
+pub fn spawn_unmasked<T>(spawn: impl FnOnce() -> std::io::Result<T>) -> std::io::Result<T> {
+    let mask = SigSet::empty().thread_swap_mask(SigmaskHow::SIG_SETMASK)?;
+    let process = spawn();
+    mask.thread_set_mask()?;
+    process
 }
 
 #[cfg(test)]

@@ -12,18 +12,20 @@ use proto::{
     units::name,
     v1::{
         HostRef, ListBackupPlansRequest, ListBackupRepositoriesRequest, ListBackupTargetsRequest,
-        ListClustersRequest, ListDisksRequest, ListGroupsRequest, ListHostsRequest, ListImagesRequest,
-        ListMigrationsRequest, ListNetworksRequest, ListSecretsRequest, ListSnapshotsRequest,
-        ListTasksRequest, ListTemplatesRequest, ListUsersRequest, ListVmSnapshotsRequest, ListVmsRequest,
-        ListVolumesRequest, backup_plan_service_client::BackupPlanServiceClient,
-        backup_service_client::BackupServiceClient, backup_target_service_client::BackupTargetServiceClient,
+        ListClustersRequest, ListDisksRequest, ListFirewallsRequest, ListGroupsRequest, ListHostsRequest,
+        ListImagesRequest, ListMigrationsRequest, ListNetworksRequest, ListSecretsRequest,
+        ListSnapshotsRequest, ListTasksRequest, ListTemplatesRequest, ListUsersRequest,
+        ListVmSnapshotsRequest, ListVmsRequest, ListVolumesRequest,
+        backup_plan_service_client::BackupPlanServiceClient, backup_service_client::BackupServiceClient,
+        backup_target_service_client::BackupTargetServiceClient,
         cluster_service_client::ClusterServiceClient, disk_service_client::DiskServiceClient,
-        group_service_client::GroupServiceClient, host_service_client::HostServiceClient,
-        image_service_client::ImageServiceClient, migration_service_client::MigrationServiceClient,
-        network_service_client::NetworkServiceClient, secret_service_client::SecretServiceClient,
-        snapshot_service_client::SnapshotServiceClient, task_service_client::TaskServiceClient,
-        template_service_client::TemplateServiceClient, user_service_client::UserServiceClient,
-        vm_service_client::VmServiceClient, volume_service_client::VolumeServiceClient,
+        firewall_service_client::FirewallServiceClient, group_service_client::GroupServiceClient,
+        host_service_client::HostServiceClient, image_service_client::ImageServiceClient,
+        migration_service_client::MigrationServiceClient, network_service_client::NetworkServiceClient,
+        secret_service_client::SecretServiceClient, snapshot_service_client::SnapshotServiceClient,
+        task_service_client::TaskServiceClient, template_service_client::TemplateServiceClient,
+        user_service_client::UserServiceClient, vm_service_client::VmServiceClient,
+        volume_service_client::VolumeServiceClient,
     },
 };
 use std::{collections::BTreeSet, time::Duration};
@@ -66,6 +68,8 @@ pub enum Kind {
     BackupSource,
     /// A backup. Only the latest of each source is listed, because the others would have to be read from the targets.
     Backup,
+    /// A firewall rule set.
+    Firewall,
 }
 
 impl Kind {
@@ -83,6 +87,7 @@ impl Kind {
             Self::Channel => "channel",
             Self::Cluster => "cluster",
             Self::Network => "network",
+            Self::Firewall => "firewall",
             Self::User => "user",
             Self::Task => "task",
             Self::Migration => "migration",
@@ -121,6 +126,7 @@ impl Kind {
             Self::Group => names!(GroupServiceClient, ListGroupsRequest, groups),
             Self::Channel => names!(NotificationServiceClient, ListNotificationChannelsRequest, channels),
             Self::Cluster => names!(ClusterServiceClient, ListClustersRequest, clusters),
+            Self::Firewall => names!(FirewallServiceClient, ListFirewallsRequest, firewalls),
             Self::Network => names!(NetworkServiceClient, ListNetworksRequest, networks),
             Self::User => names!(UserServiceClient, ListUsersRequest, users),
             Self::BackupTarget => names!(BackupTargetServiceClient, ListBackupTargetsRequest, targets),

@@ -78,6 +78,15 @@ impl Upload {
         Self { bar }
     }
 
+    /// Like [`Self::new`], but shows only the bytes and the rate if the size is unknown.
+    #[must_use]
+    pub fn of_stream(bytes: Option<u64>) -> Self {
+        let endless = || Self {
+            bar: ProgressBar::no_length().with_style(style("{binary_bytes} {binary_bytes_per_sec}")),
+        };
+        bytes.map_or_else(endless, Self::new)
+    }
+
     /// Creates a progress bar for verifying a file of `bytes` bytes before its upload.
     #[must_use]
     pub fn checked(bytes: u64) -> Self {

@@ -26,6 +26,7 @@ use crate::{
     watch,
 };
 use clap::{ArgMatches, FromArgMatches as _};
+use std::io::IsTerminal as _;
 use std::time::Duration;
 
 /// Runs the parsed command.
@@ -35,7 +36,10 @@ use std::time::Duration;
 pub async fn run(cli: Cli, matches: &ArgMatches) -> Result<(), Failure> {
     let Cli { global, noun } = cli;
     let list = ListOptions::of(matches);
-    let mut output = Output::new(global.output, list.layout);
+    let mut output = Output::new(
+        global.output,
+        output::table::Layout { is_terminal: std::io::stdout().is_terminal(), ..list.layout },
+    );
     if global.local_time {
         cells::use_local_time()?;
     }
@@ -44,6 +48,7 @@ pub async fn run(cli: Cli, matches: &ArgMatches) -> Result<(), Failure> {
         Noun::Completion { shell } => return output.raw(&complete::script(shell)?),
         Noun::Man { dir: Some(dir), .. } => return manual::write_all(&dir),
         Noun::Man { command, .. } => return output.raw(&manual::page(&command)?),
+        Noun::Apply(arguments) if arguments.render => return arguments.print(&mut output).await,
         Noun::Version { client: is_local } => {
             let client = (!is_local).then(|| Client::new(&config_path?, global.timeout));
             return version::run(client, &mut output).await;
@@ -127,6 +132,7 @@ async fn dispatch(noun: Noun, session: &mut Session) -> Result<(), Failure> {
         Noun::Group(command) => group::run(command, session).await,
         Noun::Cluster(command) => cluster::run(command, session).await,
         Noun::Net(command) => network::run(command, session).await,
+        Noun::Firewall(command) => network::firewall::run(command, session).await,
         Noun::Balance(command) => balance::run(command, session).await,
         Noun::User(command) => user::run(command, session).await,
         Noun::Oidc(command) => oidc::run(command, session).await,

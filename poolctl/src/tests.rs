@@ -252,6 +252,8 @@ fn volume_and_image() {
 #[test]
 fn vm_and_console() {
     let vm = v1::Vm {
+        warm_import: None,
+        rule_sets: Vec::new(),
         notes: vec!["only for standard error".into()],
         id: 17,
         name: "a".into(),
@@ -274,6 +276,8 @@ fn vm_and_console() {
             mac: "0a:00:00:00:00:01".into(),
             ip: "10.7.0.2".into(),
             guest_addresses: Vec::new(),
+            options: None,
+            filter: None,
         }],
         cpu_profile: "host".into(),
         cluster: "default".into(),
@@ -299,7 +303,8 @@ fn vm_and_console() {
         replaced: false,
     };
     assert_eq!(vm::state_and_host(&vm), "running on h2");
-    let spec = json!({"vcpus": 2, "memory_bytes": null, "disks": [], "kernel": null, "initrd": null, "cmdline": null,
+    let spec = json!({"firewall": null,
+        "vcpus": 2, "memory_bytes": null, "disks": [], "kernel": null, "initrd": null, "cmdline": null,
         "ha": null, "ha_priority": null, "nics": [], "cpu_profile": null, "cpu_level": null, "cluster": null, "huge_pages": null,
         "hostname": null, "seed": null, "stop_timeout_s": null, "freeze": null, "machine": null, "pc": null, "bus": null,
         "memory_max_bytes": null});
@@ -311,7 +316,7 @@ fn vm_and_console() {
             "nics": [{"network": "lan", "mac": "0a:00:00:00:00:01", "ip": "10.7.0.2", "guest_addresses": []}],
             "cpu_profile": "host", "boot_notes": ["root=LABEL=r is from /etc/fstab"], "created_ms": 6, "power_was_cut": true,
             "since_ms": 8, "boot_memory_bytes": 256 << 20, "own_disks": ["data"], "machine": "builtin", "pc": null,
-            "cluster": "default", "huge_pages": true, "pending": ["vcpus"], "seed": "unread",
+            "cluster": "default", "huge_pages": true, "pending": ["vcpus"], "seed": "unread", "rule_sets": [],
             "spec": spec, "guest": null, "labels": {"env": "prod"}, "description": "Shop", "protected": true})
     );
     let piece = v1::ConsoleLogResponse { data: b"hi\xff".to_vec(), offset: 4 };
@@ -560,6 +565,7 @@ fn groups_users_audit_and_plans() {
         "state": "valid", "restricted": false, "selector": ""});
     assert_eq!(shape(&token), shown);
     let record = v1::AuditRecord {
+        detail: String::new(),
         revision: 9,
         time_ms: 4,
         principal: "user-ann".into(),
@@ -570,7 +576,7 @@ fn groups_users_audit_and_plans() {
     assert_eq!(
         shape(&record),
         json!({"revision": 9, "time_ms": 4, "principal": "user-ann", "request_id": "r", "action": "vm.stop",
-            "object": "vm a"})
+            "object": "vm a", "detail": ""})
     );
     let next =
         v1::PlannedMove { vm: "a".into(), source: "h1".into(), target: "h2".into(), reason: "load".into() };

@@ -258,3 +258,35 @@ groups:
         annotations:
           summary: 'the pool has zones, but the loss of one would cost it its quorum, or stop the writes to a volume'
           description: '`poolctl ha plan --fail-zone ZONE` lists the VMs and volumes; add a witness, hosts or replicas'
+      - alert: PoolRouterDown
+        expr: 'max by (alert) (pool_alerts{alert="router-down"}) > 0'
+        for: 0s
+        labels:
+          severity: critical
+        annotations:
+          summary: 'The router of a private network does not run, or another machine has its address.'
+          description: '`poolctl net show` names the cause.'
+      - alert: PoolContainerVolumeFull
+        expr: 'max by (alert) (pool_alerts{alert="container-volume-full"}) > 0'
+        for: 0s
+        labels:
+          severity: warning
+        annotations:
+          summary: 'A file system of a container is at least 90 % full.'
+          description: 'Grow it with `poolctl volume resize`, which works while the container runs.'
+      - alert: PoolPolicyUnenforced
+        expr: 'max by (alert) (pool_alerts{alert="policy-unenforced"}) > 0'
+        for: 0s
+        labels:
+          severity: critical
+        annotations:
+          summary: 'A VM runs in a process of an older release, which ignores its firewall and NIC options.'
+          description: 'Migrate the VM, or stop and start it.'
+      - alert: PoolMachineTypeDeprecated
+        expr: 'max by (alert) (pool_alerts{alert="machine-type-deprecated"}) > 0'
+        for: 0s
+        labels:
+          severity: warning
+        annotations:
+          summary: 'VMs have a machine type that the QEMU of a host has deprecated.'
+          description: 'Before you upgrade QEMU again, run `poolctl vm set --machine-type` and reboot them; suspend BitLocker first.'

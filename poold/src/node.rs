@@ -41,7 +41,7 @@ use poold_api::monitoring::{
     notifications::{self, NotificationApi},
     silences::SilenceApi,
 };
-use poold_api::network::NetworkApi;
+use poold_api::network::{FirewallApi, NetworkApi};
 use poold_api::placement::affinity::GroupApi;
 use poold_api::placement::balancer;
 use poold_api::placement::clusters::ClusterApi;
@@ -86,17 +86,17 @@ use proto::{
         cluster_service_server::ClusterServiceServer, console_service_server::ConsoleServiceServer,
         container_image_service_server::ContainerImageServiceServer, disk_service_server::DiskServiceServer,
         event_service_server::EventServiceServer, exec_service_server::ExecServiceServer,
-        figures_service_server::FiguresServiceServer, group_service_server::GroupServiceServer,
-        host_system_service_server::HostSystemServiceServer, image_service_server::ImageServiceServer,
-        lease_service_server::LeaseServiceServer, live_service_server::LiveServiceServer,
-        metadata_service_server::MetadataServiceServer, migration_service_server::MigrationServiceServer,
-        network_service_server::NetworkServiceServer, recovery_service_server::RecoveryServiceServer,
-        registry_service_server::RegistryServiceServer, session_service_server::SessionServiceServer,
-        snapshot_service_server::SnapshotServiceServer, ssh_key_service_server::SshKeyServiceServer,
-        support_service_server::SupportServiceServer, task_service_server::TaskServiceServer,
-        template_service_server::TemplateServiceServer, upload_service_server::UploadServiceServer,
-        user_service_server::UserServiceServer, vm_service_server::VmServiceServer,
-        volume_service_server::VolumeServiceServer,
+        figures_service_server::FiguresServiceServer, firewall_service_server::FirewallServiceServer,
+        group_service_server::GroupServiceServer, host_system_service_server::HostSystemServiceServer,
+        image_service_server::ImageServiceServer, lease_service_server::LeaseServiceServer,
+        live_service_server::LiveServiceServer, metadata_service_server::MetadataServiceServer,
+        migration_service_server::MigrationServiceServer, network_service_server::NetworkServiceServer,
+        recovery_service_server::RecoveryServiceServer, registry_service_server::RegistryServiceServer,
+        session_service_server::SessionServiceServer, snapshot_service_server::SnapshotServiceServer,
+        ssh_key_service_server::SshKeyServiceServer, support_service_server::SupportServiceServer,
+        task_service_server::TaskServiceServer, template_service_server::TemplateServiceServer,
+        upload_service_server::UploadServiceServer, user_service_server::UserServiceServer,
+        vm_service_server::VmServiceServer, volume_service_server::VolumeServiceServer,
     },
 };
 use std::{io, path::PathBuf, sync::Arc, time::Duration};
@@ -245,6 +245,7 @@ pub async fn run(
     tasks.spawn(poold_host::health::links::run(context.clone()));
     tasks.spawn(replica.handovers());
     let identity = lease::LeaseIdentity { boot_id, incarnation: replica.incarnation() };
+    tasks.spawn(networks.run(supervisor.clone(), lease.clone()));
     tasks.spawn(lease::run_client(context.clone(), supervisor.clone(), leader.clone(), lease, identity));
     tasks.spawn(workloads::run(Arc::new(executor)));
     tasks.spawn(poold_host::facts::run(context.clone()));
@@ -263,7 +264,6 @@ pub async fn run(
     // Start the background tasks for networks, volumes and images, except on a witness, which runs no VMs and stores no
     // data.
     if !context.witness {
-        tasks.spawn(networks.run(supervisor.clone()));
         tasks.spawn(copies.clone().watch_damage());
         tasks.spawn(poold_host::health::storage_link::run(context.clone(), supervisor.clone()));
         tasks.spawn(backups.run());
@@ -324,6 +324,7 @@ fn routes(
         .add_service(DiskServiceServer::new(DiskApi::new(context.clone(), agents.clone())))
         .add_service(HostSystemServiceServer::new(HostSystemApi::new(context.clone())))
         .add_service(SshKeyServiceServer::new(SshKeyApi::new(context.clone())))
+        .add_service(FirewallServiceServer::new(FirewallApi(context.clone())))
         .add_service(NetworkServiceServer::new(NetworkApi::new(context.clone())))
         .add_service(SupportServiceServer::new(SupportApi::new(
             context.clone(),

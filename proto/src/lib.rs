@@ -5,6 +5,7 @@
 
 mod code;
 mod json;
+mod nic_options;
 pub mod tls;
 
 /// Generated code of package `pool.v1`.

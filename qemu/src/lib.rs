@@ -12,4 +12,5 @@ pub mod firmware;
 pub mod host;
 pub mod nvram;
 pub mod qmp;
+pub mod reboot;
 pub mod variables;

@@ -1,4 +1,4 @@
-//! Edits the boot entries in OVMF's variable store.
+//! Edits the boot entries and certificates in OVMF's variable store.
 //!
 //! ```text
 //!  firmware volume header │ store header │ variable: 60-byte header, UTF-16 name, data │ … │ 0xff: free
@@ -22,6 +22,8 @@ const DATA_SIZE_AT: usize = 40;
 const VENDOR_AT: usize = 44;
 const ADDED: u8 = 0x3f;
 const DELETED: u8 = 0x3c;
+/// The state of a variable whose replacement was being written.
+const IN_TRANSITION: u8 = 0x3e;
 /// Attributes of a boot entry: non-volatile, and accessible at boot and at runtime.
 const ATTRIBUTES: u32 = 7;
 /// `EFI_GLOBAL_VARIABLE`.
@@ -29,9 +31,17 @@ const GLOBAL: [u8; 16] = uuid::uuid!("8be4df61-93ca-11d2-aa0d-00e098032b8c").to_
 /// Number of the boot entry for an imported disk, above those in the distributions' templates.
 const LOADER_ENTRY: u16 = 0x100;
 
-/// A current variable of the vendor [`GLOBAL`].
+/// `EFI_IMAGE_SECURITY_DATABASE_GUID`.
+const SECURITY_DATABASE: [u8; 16] = uuid::uuid!("d719b2cb-3d3a-4596-a3bc-dad00e67656f").to_bytes_le();
+
+/// Offsets in an `EFI_SIGNATURE_LIST` of its size, and of the first signature's data behind its owner.
+const LIST_SIZE_AT: usize = 16;
+const SIGNATURE_AT: usize = 44;
+
+/// A variable that is not deleted.
 struct Variable {
     offset: usize,
+    header: Vec<u8>,
     name: Vec<u8>,
     data: Vec<u8>,
 }
@@ -42,6 +52,13 @@ fn utf16(text: &str) -> Vec<u8> {
 
 /// Returns the global variables and the free space.
 fn parse(store: &[u8]) -> Option<(Vec<Variable>, Range<usize>)> {
+    let (mut variables, free) = parse_all(store)?;
+    variables.retain(|it| it.header[STATE_AT] == ADDED && it.header[VENDOR_AT..] == GLOBAL);
+    Some((variables, free))
+}
+
+/// Returns the variables of all vendors and the free space.
+fn parse_all(store: &[u8]) -> Option<(Vec<Variable>, Range<usize>)> {
     let size_at = |at: usize| Some(u32::from_le_bytes(*store.get(at..)?.first_chunk()?) as usize);
     let start = size_at(VOLUME_HEADER_LENGTH_AT)? & 0xffff;
     store.get(start..)?.strip_prefix(&AUTHENTICATED_STORE)?;
@@ -51,8 +68,13 @@ fn parse(store: &[u8]) -> Option<(Vec<Variable>, Range<usize>)> {
         let (name, rest) =
             store[offset + HEADER_BYTES..].split_at_checked(size_at(offset + NAME_SIZE_AT)?)?;
         let data = rest.get(..size_at(offset + DATA_SIZE_AT)?)?;
-        if header[STATE_AT] == ADDED && header[VENDOR_AT..] == GLOBAL {
-            variables.push(Variable { offset, name: name.to_vec(), data: data.to_vec() });
+        if [ADDED, IN_TRANSITION].contains(&header[STATE_AT]) {
+            variables.push(Variable {
+                offset,
+                header: header.to_vec(),
+                name: name.to_vec(),
+                data: data.to_vec(),
+            });
         }
         offset = (offset + HEADER_BYTES + name.len() + data.len()).next_multiple_of(4);
     }
@@ -104,6 +126,47 @@ pub fn copy_boot_entries(from: &[u8], to: &mut [u8]) -> Option<()> {
     entries.try_for_each(|entry| set(to, &entry.name, &entry.data))
 }
 
+/// Returns a store whose `KEK` and `db` also have the certificates of `template`, or `None` if it is invalid or full. A
+/// guest that has deleted one of these variables does not get it back.
+#[must_use]
+pub fn with_certificates(store: &[u8], template: &[u8]) -> Option<Vec<u8>> {
+    let ((mut variables, free), (offered, _)) = (parse_all(store)?, parse_all(template)?);
+    let (mut store, mut has_changed) = (store.to_vec(), false);
+    for (name, vendor) in [("KEK", GLOBAL), ("db", SECURITY_DATABASE)] {
+        let is_it = |it: &Variable| it.name == utf16(name) && it.header[VENDOR_AT..] == vendor;
+        let Some(new) = offered.iter().rfind(|it| is_it(it)) else { continue };
+        for own in variables.iter_mut().filter(|it| is_it(it)) {
+            has_changed |= append_missing(&mut own.data, &new.data)?;
+        }
+    }
+    if has_changed {
+        // Rewriting all variables reclaims the space of deleted ones, which OVMF does only when the store is full.
+        let (space, mut records) = (store.get_mut(variables.first()?.offset..free.end)?, Vec::new());
+        for Variable { mut header, name, data, .. } in variables {
+            header[DATA_SIZE_AT..VENDOR_AT].copy_from_slice(&u32::try_from(data.len()).ok()?.to_le_bytes());
+            records.extend([header, name, data].concat());
+            records.resize(records.len().next_multiple_of(4), 0xff);
+        }
+        space.fill(0xff);
+        space.get_mut(..records.len())?.copy_from_slice(&records);
+    }
+    Some(store)
+}
+
+/// Appends the signature lists that the database `own` lacks, ignoring the owner GUID. Returns whether it has changed.
+fn append_missing(own: &mut Vec<u8>, mut lists: &[u8]) -> Option<bool> {
+    let before = own.len();
+    while !lists.is_empty() {
+        let size = u32::from_le_bytes(*lists.get(LIST_SIZE_AT..)?.first_chunk()?);
+        let list = lists.split_off(..size as usize)?;
+        let signature = list.get(SIGNATURE_AT..).filter(|it| !it.is_empty())?;
+        if !own.windows(signature.len()).any(|part| part == signature) {
+            own.extend(list);
+        }
+    }
+    Some(own.len() > before)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -129,6 +192,24 @@ mod tests {
         let path = utf16("\\EFI\\debian\\shimx64.efi");
         assert!(values(&new, "Boot0100")[0].windows(path.len()).any(|part| part == path));
         assert_eq!(values(&new, "PK").len(), 1);
+    }
+
+    #[test]
+    fn certificates_are_added_once_to_a_store_full_of_deleted_variables() {
+        let mut old = template(FirmwareFile::SecureBootVariables);
+        let (kek, mut newer) = (values(&old, "KEK").concat(), old.clone());
+        let list = [&[7; LIST_SIZE_AT][..], &999_u32.to_le_bytes(), &[7; 979]].concat();
+        set(&mut newer, &utf16("KEK"), &[&list[..], &kek].concat()).unwrap();
+        while add_loader(&mut old, "a.efi").is_some() {}
+        let updated = with_certificates(&old, &newer).unwrap();
+        assert_eq!(values(&updated, "KEK"), [[kek, list].concat()]);
+        assert!(["PK", "Boot0100"].iter().all(|name| values(&updated, name) == values(&old, name)));
+        assert!(with_certificates(&updated, &newer).unwrap() == updated);
+        for at in 0..400 {
+            let mut damaged = updated.clone();
+            damaged[at] ^= 0xff;
+            assert!(with_certificates(&damaged, &newer).is_none_or(|store| parse(&store).is_some()));
+        }
     }
 
     #[test]

@@ -61,6 +61,8 @@ pub enum Network {
     LoopbackIpv6,
     /// One network namespace per host. Needs root and iproute2, and supports partitions.
     Namespaces,
+    /// Like `Namespaces`, but the daemons listen on IPv6 addresses.
+    NamespacesIpv6,
 }
 
 /// The network that connects the hosts of one test pool.
@@ -83,7 +85,7 @@ impl Fabric {
         match network {
             Network::Loopback => Ok(Self::Loopback { network: free_loopback_network()? }),
             Network::LoopbackIpv6 => Ok(Self::LoopbackIpv6),
-            Network::Namespaces => {
+            Network::Namespaces | Network::NamespacesIpv6 => {
                 check_namespaces_work()?;
                 let switch = format!("{tag}-sw");
                 ip(&["netns", "add", &switch])?;
@@ -120,6 +122,15 @@ impl Fabric {
                 Ok(SocketAddr::from((Ipv4Addr::new(10, 99, 0, number), PORT)))
             }
         }
+    }
+
+    /// Gives a host and the switch IPv6 addresses, and returns the one that the host listens on.
+    pub(crate) fn add_ipv6(&self, index: usize) -> Result<SocketAddr> {
+        let (host, switch) = self.namespaces(index)?;
+        let address = Ipv6Addr::new(0xfd99, 0, 0, 0, 0, 0, 0, u16::try_from(index + 1)?);
+        ip(&["-n", &switch, "addr", "replace", "fd99::fe/64", "dev", "br0", "nodad"])?;
+        ip(&["-n", &host, "addr", "add", &format!("{address}/64"), "dev", "eth0", "nodad"])?;
+        Ok((address, PORT).into())
     }
 
     /// Creates a bridge `guest0` for VMs on a host and connects it to the guest switch, which is separate from the
@@ -301,6 +312,7 @@ pub(crate) fn remove_namespaces(tag: &str) {
     let names = std::fs::read_dir("/run/netns").into_iter().flatten().flatten();
     for name in names.filter_map(|entry| entry.file_name().into_string().ok()) {
         if name.starts_with(&prefix) {
+            remove_daemon_namespaces(&name);
             ip(&["netns", "delete", &name]).ok();
         }
     }
@@ -381,6 +393,44 @@ fn free_ipv6_address() -> Result<SocketAddr> {
         }
     }
     bail!("no free port of ::1 in {LOOPBACK_TRIES} tries; does this machine have IPv6?")
+}
+
+/// Removes the routers and the overlay of a host, which outlive its daemon.
+fn remove_daemon_namespaces(host: &str) {
+    let print = |arguments: &[&str]| {
+        Command::new("ip")
+            .args(arguments)
+            .output()
+            .map(|it| String::from_utf8_lossy(&it.stdout).into_owned())
+            .unwrap_or_default()
+    };
+    for name in print(&["-n", host, "link"]).split_whitespace().filter(|word| word.starts_with("poold-")) {
+        for pid in print(&["netns", "pids", name]).lines().filter_map(|pid| pid.parse().ok()) {
+            nix::sys::signal::kill(nix::unistd::Pid::from_raw(pid), nix::sys::signal::SIGKILL).ok();
+        }
+        ip(&["netns", "delete", name]).ok();
+        std::fs::remove_dir_all(format!("/run/poold-routers/{name}")).ok();
+    }
+}
+
+/// Runs a shell script in a network namespace, and returns its output.
+///
+/// # Errors
+/// A command fails.
+pub fn sh(namespace: &str, script: &str) -> Result<String> {
+    // The lab's shell would prefer its built-in `ip`.
+    let aliased = format!("alias ip={}\n{script}", skip::program("ip").display());
+    let output = in_namespace(namespace, std::path::Path::new("sh")).args(["-ec", &aliased]).output()?;
+    anyhow::ensure!(output.status.success(), "{script}: {}", String::from_utf8_lossy(&output.stderr));
+    Ok(String::from_utf8(output.stdout)?)
+}
+
+/// Returns whether the kernel has WireGuard.
+#[must_use]
+pub fn has_wireguard(namespace: &str) -> bool {
+    ip(&["-n", namespace, "link", "add", "trial", "type", "wireguard"])
+        .and_then(|()| ip(&["-n", namespace, "link", "delete", "trial"]))
+        .is_ok()
 }
 
 #[cfg(test)]

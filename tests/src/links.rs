@@ -121,6 +121,7 @@ pub struct EchoStream {
     echoed: Arc<AtomicU64>,
     stop: Arc<AtomicBool>,
     thread: Option<JoinHandle<Result<()>>>,
+    longest_gap_us: Arc<AtomicU64>,
 }
 
 impl EchoStream {
@@ -129,13 +130,35 @@ impl EchoStream {
     /// # Errors
     /// Fails if the server does not accept the connection.
     pub fn open(namespace: &str, server: SocketAddr) -> Result<Self> {
+        Self::with_chunks(namespace, server, PIECE_BYTES)
+    }
+
+    /// Like [`Self::open`], with chunks of this size.
+    ///
+    /// # Errors
+    /// Fails if the server does not accept the connection.
+    pub fn with_chunks(namespace: &str, server: SocketAddr, bytes: usize) -> Result<Self> {
         let connection =
             within(namespace, move || Ok(TcpStream::connect_timeout(&server, CONNECT_TIMEOUT)?))?;
         connection.set_read_timeout(Some(STREAM_TIMEOUT))?;
         let (echoed, stop) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicBool::new(false)));
-        let (count, ended) = (echoed.clone(), stop.clone());
-        let thread = std::thread::spawn(move || run_echo_client(connection, &count, &ended));
-        Ok(Self { echoed, stop, thread: Some(thread) })
+        let longest_gap_us = Arc::<AtomicU64>::default();
+        let (count, gap, ended) = (echoed.clone(), longest_gap_us.clone(), stop.clone());
+        let thread = std::thread::spawn(move || run_echo_client(connection, bytes, &count, &gap, &ended));
+        Ok(Self { echoed, stop, thread: Some(thread), longest_gap_us })
+    }
+
+    /// Waits for further echoes, and returns the longest round trip since the last call.
+    ///
+    /// # Errors
+    /// The stream has broken.
+    pub fn continues(&mut self) -> Result<Duration> {
+        let before = self.echoed()?;
+        crate::wait::wait_for(STREAM_TIMEOUT, "the stream continues", || {
+            Ok(self.echoed.load(Ordering::SeqCst) > before + 2
+                || self.thread.as_ref().is_some_and(JoinHandle::is_finished))
+        })?;
+        self.echoed().map(|_| Duration::from_micros(self.longest_gap_us.swap(0, Ordering::SeqCst)))
     }
 
     /// Returns the number of chunks echoed so far.
@@ -162,18 +185,26 @@ impl Drop for EchoStream {
     }
 }
 
-fn run_echo_client(mut connection: TcpStream, echoed: &AtomicU64, stop: &AtomicBool) -> Result<()> {
+fn run_echo_client(
+    mut connection: TcpStream,
+    bytes: usize,
+    echoed: &AtomicU64,
+    gap_us: &AtomicU64,
+    stop: &AtomicBool,
+) -> Result<()> {
     for number in 0_u64.. {
         if stop.load(Ordering::SeqCst) {
             break;
         }
-        let piece: Vec<u8> = number.to_be_bytes().into_iter().cycle().take(PIECE_BYTES).collect();
+        let piece: Vec<u8> = number.to_be_bytes().into_iter().cycle().take(bytes).collect();
+        let sent = std::time::Instant::now();
         connection.write_all(&piece).context("send on the stream")?;
-        let mut back = vec![0; PIECE_BYTES];
+        let mut back = vec![0; bytes];
         connection.read_exact(&mut back).with_context(|| format!("piece {number} does not come back"))?;
         if back != piece {
             bail!("piece {number} came back wrong");
         }
+        gap_us.fetch_max(sent.elapsed().as_micros() as u64, Ordering::SeqCst);
         echoed.store(number + 1, Ordering::SeqCst);
     }
     Ok(())
@@ -182,7 +213,7 @@ fn run_echo_client(mut connection: TcpStream, echoed: &AtomicU64, stop: &AtomicB
 /// Captures the frames of one Ethernet type in a namespace.
 pub struct Sniffer {
     /// A packet socket, wrapped in `UdpSocket` because its `recv` works on any socket.
-    socket: UdpSocket,
+    pub(crate) socket: UdpSocket,
 }
 
 impl Sniffer {

@@ -1,10 +1,10 @@
 # Builds debian.raw: Debian's signed shim, GRUB and kernel on an EFI partition without a fallback loader, and a root
-# file system with busybox as init, tpm2-tools and qemu-guest-agent.
+# file system with busybox as init, tpm2-tools, qemu-guest-agent, and a udev that only some tests start.
 root=$work/root initrd=$work/initrd esp=$work/esp/EFI/debian boot=$work/boot
 use_archive bookworm main
 kernel=$(own_apt install --simulate linux-image-amd64 | awk '/^Inst linux-image-[0-9]/ { print $2 }')
 unpack "$boot" "$kernel" shim-signed grub-efi-amd64-signed
-fetch_with_dependencies usr-is-merged busybox-static tpm2-tools libtss2-tcti-device0 qemu-guest-agent e2fsprogs
+fetch_with_dependencies usr-is-merged busybox-static tpm2-tools libtss2-tcti-device0 qemu-guest-agent e2fsprogs udev
 unpack "$root"
 rm -r "$root"/usr/share/{doc,man,locale}
 mkdir -p "$esp" "$initrd"/{bin,dev,root,modules} "$root"/{dev,proc,sys,run,mnt,tmp}
@@ -18,7 +18,7 @@ add_module() {
     cp "$file" "$initrd/modules/$1"
     echo "$1" >> "$initrd/modules/order"
 }
-for module in crc32c_generic crct10dif_generic crc64_rocksoft_generic virtio_{pci,blk,net,console,mem,balloon} \
+for module in crc32c_generic crct10dif_generic crc64_rocksoft_generic virtio_{pci,blk,scsi,net,console,mem,balloon} \
     sd_mod sr_mod ahci vmw_pvscsi mptsas e1000 e1000e vmxnet3 ext4 isofs efivarfs button evdev; do
     add_module "$module"
 done

@@ -10,7 +10,7 @@ use std::path::Path;
 use tests::debian::systems::{KEYRING, tools_of};
 
 /// Tools for network namespaces and for the networks of guests.
-pub const NETWORK_TOOLS: &str = "ip nsenter nft iptables-nft";
+pub const NETWORK_TOOLS: &str = "ip nsenter nft iptables-nft dnsmasq wg";
 
 /// Tools that install GRUB. `grub-bios-setup` is not used itself; it shows that GRUB's BIOS images are installed.
 pub const GRUB_TOOLS: &str = "grub-mkimage /usr/lib/grub/i386-pc/grub-bios-setup";
@@ -41,6 +41,13 @@ pub fn prepare_bench() -> Result<()> {
 /// Ensures that pools can run q35 VMs with an emulated CPU, which needs no KVM.
 pub fn prepare_emulation() -> Result<()> {
     install(&[NETWORK_TOOLS, skip::tools::Q35])
+}
+
+/// Ensures that a source host for imports can run.
+pub fn prepare_hypervisor() -> Result<()> {
+    prepare_emulation()?;
+    prepare_recipe("debian")?;
+    install(&[::tests::hypervisor::TOOLS, "nbdcopy nbdkit"])
 }
 
 /// Ensures that a recipe in `tests/systems` has its tools.

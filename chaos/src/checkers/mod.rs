@@ -13,6 +13,7 @@ pub mod i8_refusals;
 pub mod i9_model;
 pub mod interruptions;
 pub mod register;
+pub mod routers;
 mod streams;
 
 use serde::{Deserialize, Serialize};
@@ -40,7 +41,7 @@ impl Violation {
 pub type Checker = fn(&[Observation]) -> Vec<Violation>;
 
 /// All invariant checkers that run on a timeline.
-pub const ALL: [Checker; 11] = [
+pub const ALL: [Checker; 12] = [
     blocks::check,
     i1_single_copy::check,
     i2_epoch_fence::check,
@@ -52,6 +53,7 @@ pub const ALL: [Checker; 11] = [
     i8_refusals::check,
     i9_model::check,
     i10_availability::check,
+    routers::check,
 ];
 
 /// Runs every checker and returns the violations in chronological order.

@@ -1,8 +1,9 @@
 //! Configuration and link state of a NIC.
 
 use crate::dhcp::Addressing;
+use crate::filter::NicFilter;
 use crate::frame::{TYPE_IPV6, u16_at};
-use crate::guard::{Identity, Ipv6Use};
+use crate::guard::{Identity, Ipv6Use, Verdict};
 use std::num::NonZeroU16;
 use types::MacAddress;
 
@@ -18,24 +19,28 @@ pub struct NetConfig {
     pub ipv6: Ipv6Use,
     /// MTU advertised to the guest by virtio and DHCP. `None` before machine version 3. A restored state overrides it.
     pub mtu: Option<NonZeroU16>,
+    /// Shared by all clones of the configuration.
+    pub filter: NicFilter,
 }
 
 impl NetConfig {
-    /// Returns the addresses from which the guest may send.
+    /// Returns the address that the pool assigned.
     #[must_use]
-    pub fn identity(&self) -> Identity {
-        Identity {
-            mac: self.mac,
-            ip: self.addressing.as_ref().map(|addressing| addressing.ip),
-            ipv6: self.ipv6,
-        }
+    pub fn ip(&self) -> Option<std::net::Ipv4Addr> {
+        self.addressing.as_ref().map(|addressing| addressing.ip)
+    }
+
+    /// Decides on a frame that the guest sends.
+    #[must_use]
+    pub fn judge(&self, frame: &[u8]) -> Verdict {
+        self.filter.judge(frame, Identity { mac: self.mac, ip: self.ip(), ipv6: self.ipv6 })
     }
 
     /// Returns whether the guest gets an incoming frame. With IPv6 off it must not see an IPv6 router, or it would try
     /// IPv6 first and hang.
     #[must_use]
     pub fn accepts(&self, frame: &[u8]) -> bool {
-        self.ipv6 != Ipv6Use::Off || u16_at(frame, 12) != Some(TYPE_IPV6)
+        (self.ipv6 != Ipv6Use::Off || u16_at(frame, 12) != Some(TYPE_IPV6)) && self.filter.accepts(frame)
     }
 }
 

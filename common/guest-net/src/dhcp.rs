@@ -38,6 +38,7 @@ const OPTION_MASK: u8 = 1;
 const OPTION_ROUTER: u8 = 3;
 const OPTION_DNS: u8 = 6;
 const OPTION_HOST_NAME: u8 = 12;
+const OPTION_DOMAIN: u8 = 15;
 const OPTION_MTU: u8 = 26;
 const OPTION_REQUESTED: u8 = 50;
 const OPTION_LEASE_TIME: u8 = 51;
@@ -70,6 +71,8 @@ pub struct Addressing {
     pub dns: Vec<Ipv4Addr>,
     /// The VM's name, sent as the host name.
     pub host_name: String,
+    /// The DNS search domain, or empty.
+    pub domain: String,
 }
 
 impl Addressing {
@@ -248,6 +251,9 @@ fn options(kind: u8, request: &Request<'_>, addressing: &Addressing, mtu: Option
         if let Some(mtu) = mtu {
             put(OPTION_MTU, &mtu.get().to_be_bytes());
         }
+        if !addressing.domain.is_empty() {
+            put(OPTION_DOMAIN, addressing.domain.as_bytes());
+        }
         if !addressing.host_name.is_empty() {
             put(OPTION_HOST_NAME, addressing.host_name.as_bytes());
         }
@@ -299,6 +305,7 @@ mod tests {
             gateway: Some(Ipv4Addr::new(10, 7, 0, 1)),
             dns: vec![Ipv4Addr::new(9, 9, 9, 9)],
             host_name: "web1".to_owned(),
+            domain: String::new(),
         }
     }
 

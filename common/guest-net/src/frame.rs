@@ -13,6 +13,7 @@ pub const TYPE_IPV4: u16 = 0x0800;
 pub const TYPE_ARP: u16 = 0x0806;
 pub const TYPE_RARP: u16 = 0x8035;
 pub const TYPE_IPV6: u16 = 0x86dd;
+pub const TYPE_VLAN: u16 = 0x8100;
 
 /// IP protocol numbers.
 pub const PROTOCOL_UDP: u8 = 17;
@@ -32,6 +33,16 @@ pub fn u16_at(bytes: &[u8], at: usize) -> Option<u16> {
 pub fn ipv4_at(bytes: &[u8], at: usize) -> Option<Ipv4Addr> {
     let four = bytes.get(at..at.checked_add(4)?)?;
     Some(Ipv4Addr::new(four[0], four[1], four[2], four[3]))
+}
+
+/// Reads an IPv6 address, or returns `None` if it is out of bounds.
+pub fn ipv6_at(bytes: &[u8], at: usize) -> Option<std::net::Ipv6Addr> {
+    bytes.get(at..)?.first_chunk::<16>().map(|octets| (*octets).into())
+}
+
+/// Returns the ID in a frame's 802.1Q tag.
+pub fn vlan_of(frame: &[u8]) -> Option<u16> {
+    u16_at(frame, ETHERNET_BYTES).filter(|_| u16_at(frame, 12) == Some(TYPE_VLAN)).map(|tag| tag & 0xfff)
 }
 
 /// Reads a MAC address, or returns `None` if it is out of bounds.

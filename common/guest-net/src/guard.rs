@@ -8,13 +8,17 @@
 //!    └─ IPv6   as the network allows; no router messages or DHCPv6 replies; neighbour discovery only for its own MAC
 //! ```
 //! If the pool assigns no address (the network has an external DHCP server), only MAC addresses are enforced.
+//! [`NicOptions`] lift single rules.
 
+use crate::drops::Reason;
 use crate::frame::{
-    ETHERNET_BYTES, PROTOCOL_ICMPV6, PROTOCOL_UDP, TYPE_ARP, TYPE_IPV4, TYPE_IPV6, ipv4_at, mac_at, u16_at,
-    udp_of,
+    ETHERNET_BYTES, PROTOCOL_ICMPV6, PROTOCOL_UDP, TYPE_ARP, TYPE_IPV4, TYPE_IPV6, ipv4_at, ipv6_at, mac_at,
+    u16_at, udp_of, vlan_of,
 };
 use std::net::Ipv4Addr;
 use types::MacAddress;
+use types::nic::{Exemption, NicOptions};
+use types::traffic::IpPrefix;
 
 /// UDP ports of DHCP servers and clients.
 pub const DHCP_SERVER: u16 = 67;
@@ -59,6 +63,8 @@ pub enum Ipv6Use {
     Lan,
     /// The guest may send IPv6 traffic only from link-local addresses.
     LinkLocal,
+    /// The guest may also send from the prefix of its private network.
+    Prefix(IpPrefix),
     /// The NIC's IPv6 traffic is dropped in both directions.
     Off,
 }
@@ -71,60 +77,75 @@ pub enum Verdict {
     /// The frame is a request for the built-in DHCP server.
     Dhcp,
     /// The frame is dropped, for the given reason.
-    Drop(&'static str),
+    Drop(Reason),
 }
 
 /// Decides whether a frame that the guest sends may pass.
-pub fn judge(frame: &[u8], identity: Identity) -> Verdict {
-    let (Some(from), Some(kind)) = (mac_at(frame, 6), u16_at(frame, 12)) else {
-        return Verdict::Drop("shorter than a header");
-    };
-    if from != identity.mac {
-        return Verdict::Drop("sent with the address of another NIC");
+pub fn judge(frame: &[u8], identity: Identity, options: &NicOptions) -> Verdict {
+    match ethernet(frame, identity, options).unwrap_or(Verdict::Drop(Reason::Malformed)) {
+        Verdict::Drop(_) if options.guard_off => Verdict::Pass,
+        // The built-in server knows only the NIC's own address.
+        Verdict::Dhcp if mac_at(frame, 6) != Some(identity.mac) => Verdict::Pass,
+        verdict => verdict,
     }
-    let packet = &frame[ETHERNET_BYTES..];
-    let judged = match kind {
-        TYPE_ARP => arp(packet, identity),
-        TYPE_IPV4 => ipv4(packet, identity.ip),
-        TYPE_IPV6 => ipv6(packet, identity),
-        _ => Some(Verdict::Drop("neither IP nor ARP")),
-    };
-    judged.unwrap_or(Verdict::Drop("shorter than its header says"))
 }
 
-fn arp(packet: &[u8], identity: Identity) -> Option<Verdict> {
+fn pass_if(is_allowed: bool, reason: Reason) -> Option<Verdict> {
+    Some(if is_allowed { Verdict::Pass } else { Verdict::Drop(reason) })
+}
+
+fn may_use_mac(mac: MacAddress, identity: Identity, options: &NicOptions) -> bool {
+    mac == identity.mac || options.allow.contains(&Exemption::AnyMac)
+}
+
+fn may_use_ip(ip: Ipv4Addr, identity: Identity, options: &NicOptions) -> bool {
+    identity.ip.is_none_or(|own| ip == own) || options.also.iter().any(|prefix| prefix.contains(ip))
+}
+
+/// Returns `None` for a malformed frame, as do the functions for its payloads.
+fn ethernet(mut frame: &[u8], mut identity: Identity, options: &NicOptions) -> Option<Verdict> {
+    if !may_use_mac(mac_at(frame, 6)?, identity, options) {
+        return Some(Verdict::Drop(Reason::SourceMac));
+    }
+    if let Some(vlan) = vlan_of(frame) {
+        if !options.vlans.iter().any(|range| range.contains(vlan)) {
+            return Some(Verdict::Drop(Reason::Vlan));
+        }
+        // The pool assigns no addresses in a trunk's VLANs.
+        (frame, identity.ip) = (frame.get(4..)?, None);
+    }
+    let packet = frame.get(ETHERNET_BYTES..)?;
+    match u16_at(frame, 12)? {
+        TYPE_ARP => arp(packet, identity, options),
+        TYPE_IPV4 => ipv4(packet, identity, options),
+        TYPE_IPV6 => ipv6(packet, identity, options),
+        _ => Some(Verdict::Drop(Reason::EtherType)),
+    }
+}
+
+fn arp(packet: &[u8], identity: Identity, options: &NicOptions) -> Option<Verdict> {
     packet.get(..ARP_BYTES)?;
-    let (mac, ip) = (mac_at(packet, 8)?, ipv4_at(packet, 14)?);
-    let own_ip = identity.ip.is_none_or(|own| ip == own || ip.is_unspecified());
-    Some(if mac == identity.mac && own_ip {
-        Verdict::Pass
-    } else {
-        Verdict::Drop("ARP with a spoofed sender")
-    })
+    if !may_use_mac(mac_at(packet, 8)?, identity, options) {
+        return Some(Verdict::Drop(Reason::SourceMac));
+    }
+    let ip = ipv4_at(packet, 14)?;
+    pass_if(ip.is_unspecified() || may_use_ip(ip, identity, options), Reason::ArpSender)
 }
 
-fn ipv4(packet: &[u8], own: Option<Ipv4Addr>) -> Option<Verdict> {
-    packet.get(..IPV4_BYTES)?;
+fn ipv4(packet: &[u8], identity: Identity, options: &NicOptions) -> Option<Verdict> {
+    packet.get(..IPV4_BYTES).filter(|header| header[0] >> 4 == 4)?;
     let from = ipv4_at(packet, 12)?;
-    if packet.first()? >> 4 != 4 {
-        return Some(Verdict::Drop("no IPv4 inside"));
+    let from_itself = identity.ip.is_some_and(|own| from == own || from.is_unspecified());
+    match udp_ports(packet)? {
+        Some((DHCP_SERVER, _)) if !options.allow.contains(&Exemption::DhcpServer) => {
+            Some(Verdict::Drop(Reason::DhcpServer))
+        }
+        Some((DHCP_CLIENT, DHCP_SERVER)) if from_itself && udp_of(packet).is_some() => Some(Verdict::Dhcp),
+        _ => pass_if(
+            may_use_ip(from, identity, options) || options.allow.contains(&Exemption::Router),
+            Reason::SourceIp,
+        ),
     }
-    let from_itself = own.is_some_and(|own| from == own || from.is_unspecified());
-    if let Some((source, destination)) = udp_ports(packet)? {
-        if source == DHCP_SERVER {
-            return Some(Verdict::Drop("a DHCP server's answer"));
-        }
-        if from_itself && (source, destination) == (DHCP_CLIENT, DHCP_SERVER) && udp_of(packet).is_some() {
-            return Some(Verdict::Dhcp);
-        }
-        if own.is_none() && from.is_unspecified() && destination == DHCP_SERVER {
-            return Some(Verdict::Pass);
-        }
-    }
-    Some(match own {
-        Some(own) if from != own => Verdict::Drop("IPv4 with a spoofed source"),
-        _ => Verdict::Pass,
-    })
 }
 
 /// Returns the UDP ports of an IPv4 packet, or `Some(None)` if it is not UDP or is a later fragment. Returns `None` if
@@ -139,43 +160,40 @@ fn udp_ports(packet: &[u8]) -> Option<Option<(u16, u16)>> {
     Some(Some((u16_at(udp, 0)?, u16_at(udp, 2)?)))
 }
 
-fn ipv6(packet: &[u8], identity: Identity) -> Option<Verdict> {
-    let from = packet.get(8..24)?;
-    if packet.first()? >> 4 != 6 {
-        return Some(Verdict::Drop("no IPv6 inside"));
-    }
-    let is_link_local = from[0] == 0xfe && from[1] & 0xc0 == 0x80;
-    let is_unspecified = from.iter().all(|byte| *byte == 0);
-    match identity.ipv6 {
-        Ipv6Use::Off => return Some(Verdict::Drop("IPv6, which is off on this network")),
-        Ipv6Use::LinkLocal if !is_link_local && !is_unspecified => {
-            return Some(Verdict::Drop("IPv6 with a spoofed source"));
-        }
-        Ipv6Use::LinkLocal | Ipv6Use::Lan => {}
-    }
-    let Some(upper) = upper_of(packet)? else {
-        return Some(Verdict::Drop("too many IPv6 extension headers"));
+fn ipv6(packet: &[u8], identity: Identity, options: &NicOptions) -> Option<Verdict> {
+    let from = ipv6_at(packet, 8).filter(|_| packet[0] >> 4 == 6)?;
+    let is_of_network = match identity.ipv6 {
+        Ipv6Use::Off => return Some(Verdict::Drop(Reason::Ipv6Off)),
+        Ipv6Use::Lan => true,
+        Ipv6Use::LinkLocal => false,
+        Ipv6Use::Prefix(prefix) => prefix.contains(from),
     };
+    let is_granted =
+        || options.allow.contains(&Exemption::Router) || options.also.iter().any(|it| it.contains(from));
+    if !(is_of_network || from.is_unicast_link_local() || from.is_unspecified() || is_granted()) {
+        return Some(Verdict::Drop(Reason::SourceIp));
+    }
+    let upper = upper_of(packet)?;
     match upper.protocol {
-        PROTOCOL_ICMPV6 => icmpv6(&upper, identity.mac),
+        PROTOCOL_ICMPV6 => icmpv6(&upper, identity, options),
         PROTOCOL_UDP if u16_at(upper.bytes, 0)? == DHCPV6_SERVER => {
-            Some(Verdict::Drop("a DHCPv6 server's answer"))
+            pass_if(options.allow.contains(&Exemption::DhcpServer), Reason::DhcpServer)
         }
         _ => Some(Verdict::Pass),
     }
 }
 
 /// The upper-layer payload of an IPv6 packet.
-struct Upper<'a> {
-    protocol: u8,
-    bytes: &'a [u8],
-    /// Whether the packet has a fragment header, even as an atomic fragment.
-    is_fragment: bool,
+pub(crate) struct Upper<'a> {
+    pub protocol: u8,
+    pub bytes: &'a [u8],
+    /// The fragment header, even that of an atomic fragment.
+    pub fragment: Option<&'a [u8]>,
 }
 
-/// Finds an IPv6 packet's upper-layer payload behind its extension headers (RFC 8200, 4). Returns `Some(None)` if there
+/// Finds an IPv6 packet's upper-layer payload behind its extension headers (RFC 8200, 4). Returns `None` if there
 /// are too many headers. Fragments after the first are not inspected, because they are useless without the first.
-fn upper_of(packet: &[u8]) -> Option<Option<Upper<'_>>> {
+pub(crate) fn upper_of(packet: &[u8]) -> Option<Upper<'_>> {
     const HOP_BY_HOP: u8 = 0;
     const ROUTING: u8 = 43;
     const FRAGMENT: u8 = 44;
@@ -183,46 +201,49 @@ fn upper_of(packet: &[u8]) -> Option<Option<Upper<'_>>> {
     const NOTHING: u8 = 59;
     const DESTINATION: u8 = 60;
     const MOBILITY: u8 = 135;
-    let (mut protocol, mut bytes, mut is_fragment) = (*packet.get(6)?, packet.get(IPV6_BYTES..)?, false);
+    let (mut protocol, mut bytes, mut fragment) = (*packet.get(6)?, packet.get(IPV6_BYTES..)?, None);
     for _ in 0..=EXTENSION_HEADERS_MAX {
         let units = |bytes: &[u8]| Some(usize::from(*bytes.get(1)?));
         let length = match protocol {
             HOP_BY_HOP | ROUTING | DESTINATION | MOBILITY => (units(bytes)? + 1) * 8,
             AUTHENTICATION => (units(bytes)? + 2) * 4,
             FRAGMENT => {
-                is_fragment = true;
+                fragment = Some(bytes.get(..8)?);
                 if u16_at(bytes, 2)? >> 3 != 0 {
-                    return Some(Some(Upper { protocol: NOTHING, bytes: &[], is_fragment }));
+                    return Some(Upper { protocol: NOTHING, bytes: &[], fragment });
                 }
                 8
             }
-            _ => return Some(Some(Upper { protocol, bytes, is_fragment })),
+            _ => return Some(Upper { protocol, bytes, fragment }),
         };
         protocol = *bytes.first()?;
         bytes = bytes.get(length..)?;
     }
-    Some(None)
+    None
 }
 
 /// Filters ICMPv6. Neighbour discovery (RFC 4861) must carry only the guest's own MAC address and must not be
 /// fragmented (RFC 6980).
-fn icmpv6(upper: &Upper<'_>, own: MacAddress) -> Option<Verdict> {
+fn icmpv6(upper: &Upper<'_>, identity: Identity, nic: &NicOptions) -> Option<Verdict> {
     /// Offset of the options in each type of neighbour discovery message.
     const OPTIONS: [(u8, usize); 3] = [(133, 8), (135, 24), (136, 24)];
     let kind = *upper.bytes.first()?;
     if [ROUTER_ADVERTISEMENT, REDIRECT].contains(&kind) {
-        return Some(Verdict::Drop("a router's message"));
+        return pass_if(nic.allow.contains(&Exemption::Router), Reason::RouterMessage);
     }
     let Some((_, options)) = OPTIONS.iter().find(|(of, _)| *of == kind) else { return Some(Verdict::Pass) };
-    if upper.is_fragment {
-        return Some(Verdict::Drop("neighbour discovery in fragments"));
+    if upper.fragment.is_some() {
+        return None;
     }
     let mut options = upper.bytes.get(*options..)?;
     while let [option, units, ..] = options {
         let length = usize::from(*units) * 8;
         let of_link = [SOURCE_LINK_ADDRESS, TARGET_LINK_ADDRESS].contains(option);
-        if length == 0 || (of_link && mac_at(options, 2) != Some(own)) {
-            return Some(Verdict::Drop("neighbour discovery with a spoofed address"));
+        if length == 0 {
+            return None;
+        }
+        if of_link && !may_use_mac(mac_at(options, 2)?, identity, nic) {
+            return Some(Verdict::Drop(Reason::SourceMac));
         }
         options = options.get(length..)?;
     }
@@ -263,6 +284,47 @@ mod tests {
 
     fn drops(frame: &[u8], identity: Identity) -> bool {
         matches!(judge(frame, identity), Verdict::Drop(_))
+    }
+
+    fn judge(frame: &[u8], identity: Identity) -> Verdict {
+        super::judge(frame, identity, &NicOptions::NONE)
+    }
+
+    #[test]
+    fn each_option_lifts_only_its_own_rule() {
+        let tagged = |vlan: u8| {
+            let frame = udp(MAC, OTHER_IP, (7, 7));
+            [&frame[..12], &[0x81, 0, 0, vlan], &frame[12..]].concat()
+        };
+        let frames = [
+            (udp(MAC, IP, (67, 68)), Reason::DhcpServer),
+            (udp(MacAddress([0, 0, 0x5e, 0, 1, 7]), IP, (7, 7)), Reason::SourceMac),
+            (udp(MAC, OTHER_IP, (7, 7)), Reason::SourceIp),
+            (crate::frame::announcements(MAC, Some(OTHER_IP)).remove(1), Reason::ArpSender),
+            (ipv6(LINK_LOCAL, PROTOCOL_ICMPV6, &[ROUTER_ADVERTISEMENT; 16]), Reason::RouterMessage),
+            (tagged(10), Reason::Vlan),
+            (tagged(11), Reason::Vlan),
+        ];
+        let allow = |exemption| NicOptions { allow: vec![exemption], ..NicOptions::NONE };
+        for (options, passing) in [
+            (NicOptions::NONE, &[][..]),
+            (allow(Exemption::DhcpServer), &[0]),
+            (allow(Exemption::AnyMac), &[1]),
+            (allow(Exemption::Router), &[2, 4]),
+            (NicOptions { also: vec![OTHER_IP.into()], ..NicOptions::NONE }, &[2, 3]),
+            (NicOptions { vlans: vec![10.into()], ..NicOptions::NONE }, &[5]),
+            (NicOptions { guard_off: true, ..NicOptions::NONE }, &[0, 1, 2, 3, 4, 5, 6]),
+        ] {
+            for (index, (frame, reason)) in frames.iter().enumerate() {
+                let expected = if passing.contains(&index) { Verdict::Pass } else { Verdict::Drop(*reason) };
+                assert_eq!(
+                    super::judge(frame, MANAGED, &options),
+                    expected,
+                    "frame {index} with {options:?}"
+                );
+            }
+            assert_eq!(super::judge(&udp(MAC, IP, (68, 67)), MANAGED, &options), Verdict::Dhcp);
+        }
     }
 
     #[test]

@@ -10,7 +10,7 @@
 
 use crate::dhcp;
 use crate::frame::{
-    ETHERNET_BYTES, PROTOCOL_ICMPV6, TYPE_ARP, TYPE_IPV4, TYPE_IPV6, ipv4_at, mac_at, u16_at,
+    ETHERNET_BYTES, PROTOCOL_ICMPV6, TYPE_ARP, TYPE_IPV4, TYPE_IPV6, ipv4_at, ipv6_at, mac_at, u16_at,
 };
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use types::MacAddress;
@@ -79,11 +79,6 @@ pub fn of_sent(frame: &[u8]) -> Option<IpAddr> {
         }
         _ => None,
     }
-}
-
-fn ipv6_at(bytes: &[u8], at: usize) -> Option<Ipv6Addr> {
-    let octets: [u8; 16] = bytes.get(at..at.checked_add(16)?)?.try_into().ok()?;
-    Some(octets.into())
 }
 
 fn is_reachable_v4(ip: Ipv4Addr) -> bool {

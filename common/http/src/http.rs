@@ -11,7 +11,7 @@ use hyper::header::{
     ACCEPT_ENCODING, AUTHORIZATION, CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_RANGE, HOST, HeaderMap,
     LOCATION, RANGE, USER_AGENT,
 };
-use hyper::{Request, Response, StatusCode};
+use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
 use rustls::pki_types::{InvalidDnsNameError, ServerName};
 use std::io;
@@ -176,6 +176,7 @@ pub struct FileResponse {
     pub from: u64,
     /// Size of the whole file, if the server states it.
     pub len: Option<u64>,
+    pub headers: HeaderMap,
     body: Incoming,
 }
 
@@ -215,30 +216,33 @@ impl Http {
     /// # Errors
     /// Fails if the request fails or the response is unusable.
     pub async fn get(&self, url: &Url, way: RedirectPolicy, from: u64) -> Result<FileResponse, HttpError> {
-        let (at, response) = self.follow_redirects(url, way, from, &HeaderMap::new()).await?;
+        let (at, response) = self.follow_redirects(&Method::GET, url, way, from, &HeaderMap::new()).await?;
         answer(at.clone(), from, response).map_err(|error| error.blame_mirror(url, &at))
     }
 
-    /// Requests a file from byte `from` with further headers. A redirect to another origin drops the credentials.
-    pub async fn get_with(
+    /// Sends GET or HEAD from byte `from` with further headers. A redirect to another origin drops the credentials.
+    pub async fn request(
         &self,
+        method: &Method,
         url: &Url,
         from: u64,
         headers: &HeaderMap,
     ) -> Result<Result<FileResponse, Refusal>, HttpError> {
-        let (url, response) = self.follow_redirects(url, RedirectPolicy::KeepHttps, from, headers).await?;
+        let (url, response) =
+            self.follow_redirects(method, url, RedirectPolicy::KeepHttps, from, headers).await?;
         if response.status().is_success() {
             return answer(url, from, response).map(Ok);
         }
         let (head, body) = response.into_parts();
-        let body =
-            FileResponse { url: url.clone(), from: 0, len: None, body }.bytes("an error", REFUSAL_BYTES_MAX);
+        let body = FileResponse { url: url.clone(), from: 0, len: None, headers: HeaderMap::new(), body }
+            .bytes("an error", REFUSAL_BYTES_MAX);
         let body = tokio::time::timeout(REFUSAL_TIMEOUT, body).await.ok().and_then(Result::ok);
         Ok(Err(Refusal { url, status: head.status, headers: head.headers, body: body.unwrap_or_default() }))
     }
 
     async fn follow_redirects(
         &self,
+        method: &Method,
         url: &Url,
         way: RedirectPolicy,
         from: u64,
@@ -246,7 +250,7 @@ impl Http {
     ) -> Result<(Url, Response<Incoming>), HttpError> {
         let (mut at, mut headers) = (url.clone(), headers.clone());
         for _ in 0..=REDIRECTS_MAX {
-            let response = tokio::time::timeout(SILENCE_MAX, self.ask(&at, from, &headers)).await;
+            let response = tokio::time::timeout(SILENCE_MAX, self.ask(method, &at, from, &headers)).await;
             let response = response.map_err(|_late| HttpError::Silent { url: at.to_string() })?;
             let response = response.map_err(|error| error.blame_mirror(url, &at))?;
             if !response.status().is_redirection() {
@@ -260,12 +264,18 @@ impl Http {
         Err(HttpError::Redirects { url: url.to_string() })
     }
 
-    async fn ask(&self, url: &Url, from: u64, headers: &HeaderMap) -> Result<Response<Incoming>, HttpError> {
+    async fn ask(
+        &self,
+        method: &Method,
+        url: &Url,
+        from: u64,
+        headers: &HeaderMap,
+    ) -> Result<Response<Incoming>, HttpError> {
         let host = url.host_str().unwrap_or_default();
         let Connection { stream, is_requested } = self.dial.dial(url, from).await?;
         match (url.scheme(), is_requested) {
-            ("http", true) => return request(answer_only(stream), url, from, headers).await,
-            ("http", false) => return request(stream, url, from, headers).await,
+            ("http", true) => return request(answer_only(stream), method, url, from, headers).await,
+            ("http", false) => return request(stream, method, url, from, headers).await,
             _ => {}
         }
         let tls = self.tls.clone().ok_or(HttpError::NoRoots)?;
@@ -275,6 +285,7 @@ impl Http {
         let stream = TlsConnector::from(tls).connect(name, stream).await;
         request(
             stream.map_err(|source| HttpError::Tls { host: host.to_owned(), source })?,
+            method,
             url,
             from,
             headers,
@@ -297,6 +308,7 @@ fn answer_only(mut stream: TcpStream) -> DuplexStream {
 
 async fn request(
     stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
+    method: &Method,
     url: &Url,
     from: u64,
     headers: &HeaderMap,
@@ -308,7 +320,9 @@ async fn request(
     tokio::spawn(connection);
     let place = &url[url::Position::BeforePath..url::Position::AfterQuery];
     let host = &url[url::Position::BeforeHost..url::Position::AfterPort];
-    let mut request = Request::get(place)
+    let mut request = Request::builder()
+        .method(method)
+        .uri(place)
         .header(HOST, host)
         .header(USER_AGENT, proxy::USER_AGENT)
         .header(ACCEPT_ENCODING, "identity");
@@ -360,7 +374,7 @@ fn answer(url: Url, wanted: u64, response: Response<Incoming>) -> Result<FileRes
         }
         status => return Err(HttpError::Status { url: url.to_string(), status }),
     };
-    Ok(FileResponse { url, from, len, body })
+    Ok(FileResponse { url, from, len, headers: head.headers, body })
 }
 
 /// Parses a `Content-Range` like `bytes 100-199/200` into the start offset and the file size, which is `None` for `*`.

@@ -172,6 +172,14 @@ pub enum Feature {
     ZoneRules,
     /// The pool stops all VMs for a power-off, and starts them at the next power-on.
     PoolShutdown,
+    /// NIC options, private networks and firewall rule sets.
+    GuestNetworks,
+    /// Secrets under another file name, the usage of mounts, restricted registry logins and audited commands.
+    ContainerApplications,
+    /// Virtio SCSI, the CPU model, serial number and key updates of q35 VMs, and deprecated machine types.
+    PcHardware,
+    /// Imports in several passes, of streams and of other platforms' descriptors, and descriptions of VM snapshots.
+    WarmImports,
 }
 
 impl Feature {
@@ -256,7 +264,11 @@ impl Feature {
             | Self::GuestLeases
             | Self::HostLinks
             | Self::ZoneRules
-            | Self::PoolShutdown => 7,
+            | Self::PoolShutdown
+            | Self::GuestNetworks
+            | Self::ContainerApplications
+            | Self::PcHardware
+            | Self::WarmImports => 7,
         }
     }
 }

@@ -10,6 +10,8 @@
 //! - [`units`]: byte counts, parsed and printed as operators write them.
 //! - [`names`]: names that the pool generates.
 //! - [`net`]: MAC addresses, subnets and address ranges.
+//! - [`traffic`], [`nic`], [`firewall`]: prefixes and ports, NIC options, and firewall rules.
+//! - [`pacing`]: the arithmetic of rate limits.
 //! - [`listen`]: addresses of NBD servers.
 //! - [`labels`]: labels of objects, and selectors.
 //! - [`limits`]: bounds that both ends of a connection rely on.
@@ -26,6 +28,7 @@ pub mod defaults;
 pub mod disk_faults;
 pub mod feature;
 pub mod files;
+pub mod firewall;
 pub mod ids;
 pub mod labels;
 pub mod limits;
@@ -33,11 +36,14 @@ pub mod listen;
 pub mod machine_version;
 pub mod names;
 pub mod net;
+pub mod nic;
+pub mod pacing;
 pub mod page;
 pub mod pc;
 pub mod process;
 pub mod sabotage;
 pub mod settings;
+pub mod traffic;
 pub mod units;
 
 pub use cpu::{CpuFeatures, CpuLevel, CpuProfile, HostCpu, LaterFeatures, Mitigations};

@@ -4,8 +4,18 @@
 use serde::{Deserialize, Serialize};
 use std::{fmt, str::FromStr};
 
-/// QEMU machine type of new VMs. Every supported QEMU has it.
+/// QEMU machine type of new VMs while no host has reported its own.
 pub const MACHINE_TYPE_DEFAULT: &str = "pc-q35-7.2";
+
+/// The serial number that stands for the VM's UUID.
+pub const SERIAL_OF_UUID: &str = "uuid";
+
+/// A word in the serial number that makes cloud-init look for the seed disk.
+pub const SEED_HINT: &str = "ds=nocloud-disk";
+
+/// Time for which a snapshot waits for Windows to freeze its file systems. VSS first lets each writer prepare. It is below
+/// the limit of a snapshot's task, which is at least six minutes at default timing.
+pub const WINDOWS_FREEZE_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(240);
 
 /// Maximum number of CD drives of a VM.
 pub const CDROMS_MAX: usize = 4;
@@ -86,7 +96,17 @@ choice! {
 
 choice! {
     /// The controller through which the guest sees a disk.
-    DiskModel, "a disk model" { Virtio = "virtio", Sata = "sata", Pvscsi = "pvscsi", LsiSas = "lsi-sas" }
+    DiskModel, "a disk model" {
+        Virtio = "virtio", Sata = "sata", Pvscsi = "pvscsi", LsiSas = "lsi-sas", VirtioScsi = "virtio-scsi"
+    }
+}
+
+impl Firmware {
+    /// Returns whether the firmware has a driver for a disk model. Distributions build OVMF without two of them.
+    #[must_use]
+    pub fn boots_from(self, model: DiskModel) -> bool {
+        self == Self::Bios || !matches!(model, DiskModel::Pvscsi | DiskModel::LsiSas)
+    }
 }
 
 choice! {
@@ -113,4 +133,43 @@ choice! {
 choice! {
     /// The way in which QEMU executes guest code. TCG is software emulation, for tests.
     Accelerator, "an accelerator" { Kvm = "kvm", Tcg = "tcg" }
+}
+
+choice! {
+    /// The processor's family, model and name: QEMU's generic ones, or those of the host on which the guest boots.
+    CpuModel, "a CPU model" { Qemu64 = "qemu64", Host = "host" }
+}
+
+/// A name that udev derives from a NIC's place on the PCI bus.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum NicName {
+    /// `ensN`: the firmware's number of the slot.
+    Slot(u16),
+    /// `enpBsD`: the bus and the device.
+    Path { bus: u8, device: u8 },
+}
+
+impl NicName {
+    /// Parses a name that the q35 machine can produce.
+    #[must_use]
+    pub fn parse(text: &str) -> Option<Self> {
+        if let Some(slot) = text.strip_prefix("ens") {
+            return slot.parse().ok().filter(|slot| *slot > 0).map(Self::Slot);
+        }
+        let (bus, device) = text.strip_prefix("enp")?.split_once('s')?;
+        let (bus, device) = (bus.parse().ok()?, device.parse().ok()?);
+        // The other devices of the first bus have slot numbers, which udev prefers.
+        matches!((bus, device), (1, 0) | (2..=16, 0..=31)).then_some(Self::Path { bus, device })
+    }
+
+    /// Parses distinct names that are separated by commas. An empty one leaves its NIC in the usual place.
+    #[must_use]
+    pub fn parse_list(text: &str) -> Option<Vec<Option<Self>>> {
+        text.split(',').try_fold(Vec::new(), |mut names, word| {
+            let name = Self::parse(word).filter(|name| word.len() <= 8 && !names.contains(&Some(*name)));
+            names.push(name);
+            ((name.is_some() || word.is_empty()) && names.len() <= crate::limits::pool::VM_NICS_MAX)
+                .then_some(names)
+        })
+    }
 }

@@ -29,6 +29,13 @@ pub enum Request {
     Write { session: String, offset: u64, end: bool, resize: Option<TerminalSize>, wait_ms: u64 },
     /// Ends a session if it exists, and returns [`Response::Done`].
     Close { session: String },
+    /// Returns [`Response::Clock`].
+    ReadClock,
+    /// Corrects the clock by the error of the reading `time_ns`, and returns [`Response::Done`]. The agent refuses unless
+    /// that is its last reading and the clock has not been changed since, so a late or repeated request does no harm.
+    AdjustClock { time_ns: i64, offset_ns: i64 },
+    /// Replaces [`crate::Settings::hosts`] with the frame's data, and returns [`Response::Done`].
+    SetHosts,
     /// A request that this release can't decode.
     Unknown,
 }
@@ -62,6 +69,10 @@ pub enum Response {
     /// The input is accepted up to `next_offset`.
     Written {
         next_offset: u64,
+    },
+    /// The guest's time since the Unix epoch.
+    Clock {
+        time_ns: i64,
     },
     Done,
     Refused {
@@ -132,6 +143,8 @@ pub struct Status {
     pub out_of_memory: bool,
     pub problem: String,
     pub mounted: bool,
+    /// How full the root and each writable volume are, by path.
+    pub used_percent: BTreeMap<String, u32>,
 }
 
 /// The lifecycle of the container's process.

@@ -26,8 +26,12 @@ pub struct Settings {
     /// The files of `/run/secrets`, by name.
     pub secrets: BTreeMap<String, Content>,
     pub files: Vec<File>,
-    /// The NICs at boot, which use DHCP. The default route of an earlier NIC takes precedence.
+    /// The NICs at boot. The default route of an earlier NIC takes precedence.
     pub nics: Vec<MacAddress>,
+    /// The NICs that the container configures itself. All others use DHCP.
+    pub manual_nics: Vec<MacAddress>,
+    /// Lines of `/etc/hosts` for other VMs, each `ADDRESS NAME…`.
+    pub hosts: String,
     /// Time between the stop signal and `SIGKILL`. `None` selects 10 s for an application and no limit for a whole system.
     pub stop_timeout_ms: Option<u64>,
     pub login: Login,

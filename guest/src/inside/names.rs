@@ -1,4 +1,4 @@
-//! `/etc/hosts` and `/etc/resolv.conf`, which follow the DHCP leases.
+//! `/etc/hosts` and `/etc/resolv.conf`, which follow the DHCP leases and the names of other VMs.
 
 use super::files;
 use crate::sys;
@@ -6,6 +6,7 @@ use anyhow::Result;
 use guest_protocol::Settings;
 use std::net::Ipv4Addr;
 use std::path::Path;
+use std::rc::Rc;
 use types::container::ContainerKind;
 
 pub const RESOLV_CONF: &str = "/etc/resolv.conf";
@@ -22,20 +23,27 @@ pub struct Lease {
     pub domains: Vec<String>,
 }
 
+/// The changing input of the files.
+#[derive(Clone, PartialEq, Eq)]
+pub struct Names {
+    pub leases: Vec<Lease>,
+    /// The lines for other VMs. Each turn of the event loop compares them, which for the same `Rc` costs nothing.
+    pub hosts: Rc<String>,
+}
+
 /// Returns whether the user supplies this file.
 pub fn is_supplied(settings: &Settings, path: &str) -> bool {
     settings.files.iter().any(|file| Path::new(&file.path) == Path::new(path))
 }
 
-pub fn write(settings: &Settings, leases: &[Lease]) -> Result<()> {
+pub fn write(settings: &Settings, names: &Names) -> Result<()> {
     if settings.kind == ContainerKind::Application && !is_supplied(settings, "/etc/hostname") {
         write_host_name(settings)?;
     }
-    if !is_supplied(settings, HOSTS) {
-        write_hosts(&settings.host_name, leases)?;
-    }
-    if !is_supplied(settings, RESOLV_CONF) {
-        write_resolver(settings.kind, leases)?;
+    write_hosts(settings, names)?;
+    let is_manual = names.leases.is_empty() && !settings.manual_nics.is_empty();
+    if !is_manual && !is_supplied(settings, RESOLV_CONF) {
+        write_resolver(settings.kind, &names.leases)?;
     }
     Ok(())
 }
@@ -48,8 +56,12 @@ pub fn write_host_name(settings: &Settings) -> Result<()> {
     )
 }
 
-fn write_hosts(name: &str, leases: &[Lease]) -> Result<()> {
-    let address = leases.first().map_or(Ipv4Addr::new(127, 0, 1, 1), |lease| lease.address);
+pub fn write_hosts(settings: &Settings, names: &Names) -> Result<()> {
+    if is_supplied(settings, HOSTS) {
+        return Ok(());
+    }
+    let name = &settings.host_name;
+    let address = names.leases.first().map_or(Ipv4Addr::new(127, 0, 1, 1), |lease| lease.address);
     let alias = name.split_once('.').map(|(short, _)| format!(" {short}")).unwrap_or_default();
     files::edit(HOSTS, 0o644, |lines| {
         lines.retain(|line| !line.ends_with(MARK.as_bytes()));
@@ -57,6 +69,7 @@ fn write_hosts(name: &str, leases: &[Lease]) -> Result<()> {
             lines.extend(["127.0.0.1\tlocalhost".into(), "::1\tlocalhost ip6-localhost ip6-loopback".into()]);
         }
         lines.push(format!("{address}\t{name}{alias} {MARK}").into());
+        lines.extend(names.hosts.lines().map(|line| format!("{line} {MARK}").into()));
     })
 }
 

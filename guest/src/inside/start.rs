@@ -1,7 +1,7 @@
 //! Builds the container's mount namespace and starts its first process.
 
 use super::accounts::User;
-use super::names::{self, Lease};
+use super::names::{self, Names};
 use super::{command, files, identity};
 use crate::child::{Failure, SETUP_FAILED};
 use crate::sys::{self, Tree};
@@ -43,8 +43,8 @@ pub fn runs_systemd(settings: &Settings) -> bool {
 }
 
 /// Becomes the container's first process. Returns only on failure.
-pub fn run(settings: &Settings, leases: &[Lease], report: &File) -> Result<()> {
-    set_up(settings, Some(leases), report)
+pub fn run(settings: &Settings, names: &Names, report: &File) -> Result<()> {
+    set_up(settings, Some(names), report)
         .and_then(|process| command::run(&process, &arguments(settings)))
         .map_err(|error| {
             let code = error.downcast_ref::<Failure>().map_or(SETUP_FAILED, |failure| failure.code);
@@ -52,8 +52,8 @@ pub fn run(settings: &Settings, leases: &[Lease], report: &File) -> Result<()> {
         })
 }
 
-/// Builds the namespace, and returns the settings of its first process. Without `leases`, the name files stay as they are.
-pub fn set_up(settings: &Settings, leases: Option<&[Lease]>, mut report: &File) -> Result<Process> {
+/// Builds the namespace, and returns the settings of its first process. Without `names`, the name files stay as they are.
+pub fn set_up(settings: &Settings, names: Option<&Names>, mut report: &File) -> Result<Process> {
     let (is_systemd, is_system) = (runs_systemd(settings), settings.kind == ContainerKind::System);
     if is_systemd {
         delegate_control_group().context("can't create the control group")?;
@@ -83,7 +83,7 @@ pub fn set_up(settings: &Settings, leases: Option<&[Lease]>, mut report: &File) 
     }
     // A container with a full disk must start, so that its user can delete files.
     let identified = if is_system { identity::apply(settings) } else { Ok(()) };
-    if let Err(error) = identified.and(leases.map_or(Ok(()), |leases| names::write(settings, leases))) {
+    if let Err(error) = identified.and(names.map_or(Ok(()), |names| names::write(settings, names))) {
         writeln!(report, "{WARNING}{error:#}")?;
     }
     attach_files(settings, files)?;

@@ -1,8 +1,10 @@
-//! The VM around the container: its boot, disks, devices and network.
+//! The VM around the container: its boot, clock, disks, devices and network.
 
+pub mod clock;
 pub mod devices;
 pub mod disks;
 pub mod network;
+pub mod usage;
 mod volume;
 
 use crate::sys;
@@ -33,6 +35,7 @@ const TUNING: [(&str, &str); 5] = [
 const OPEN_FILES_MAX: (u64, u64) = (1 << 16, 1 << 20);
 
 pub struct Machine {
+    pub corrector: clock::Corrector,
     pub devices: Devices,
     pub disks: Disks,
     pub network: Network,
@@ -64,7 +67,7 @@ impl Machine {
             let _ = fs::write(path, value);
         }
         setrlimit(Resource::RLIMIT_NOFILE, OPEN_FILES_MAX.0, OPEN_FILES_MAX.1)?;
-        let machine = Self::new(Devices::open()?, &settings)?;
+        let machine = Self::new(Devices::open()?, clock::correct, &settings)?;
         Ok((machine, settings, devices::open_port()?))
     }
 
@@ -73,16 +76,16 @@ impl Machine {
         let settings = serde_json::from_slice(&fs::read("settings.json")?)?;
         let port = std::io::stdin().as_fd().try_clone_to_owned()?;
         sys::set_nonblocking(&port)?;
-        Ok((Self::new(Devices::default(), &settings)?, settings, port.into()))
+        Ok((Self::new(Devices::default(), clock::record, &settings)?, settings, port.into()))
     }
 
-    fn new(devices: Devices, settings: &Settings) -> Result<Self> {
+    fn new(devices: Devices, corrector: clock::Corrector, settings: &Settings) -> Result<Self> {
         devices::populate()?;
         // DHCP proceeds while the disks are mounted.
         let network = Network::start(settings)?;
         let mut disks = Disks::default();
         let mounted = disks.mount(settings);
-        Ok(Self { devices, disks, network, mounted })
+        Ok(Self { corrector, devices, disks, network, mounted })
     }
 }
 

@@ -1,4 +1,4 @@
-//! The host name, the loopback interface, and one BusyBox DHCP client for each NIC.
+//! The host name, the loopback interface, and one BusyBox DHCP client for each NIC that is not manual.
 
 use crate::child::{self, Place};
 use crate::inside::names::Lease;
@@ -30,6 +30,8 @@ pub struct Network {
     host_name: String,
     /// All NICs since the boot, in the order of their route metrics.
     macs: Vec<String>,
+    /// The NICs that are left to the container.
+    manual_macs: Vec<String>,
     /// The clients by route metric.
     clients: BTreeMap<usize, Client>,
     /// The pipe on which the script reports leases.
@@ -52,8 +54,14 @@ impl Network {
         fs::write(SCRIPT, include_str!("dhcp.sh"))?;
         fs::set_permissions(SCRIPT, Permissions::from_mode(0o755))?;
         let macs = settings.nics.iter().map(ToString::to_string).collect();
-        let mut network =
-            Self { host_name, macs, clients: BTreeMap::new(), reports: sys::output_pipe()?, deadline: None };
+        let mut network = Self {
+            host_name,
+            macs,
+            manual_macs: settings.manual_nics.iter().map(ToString::to_string).collect(),
+            clients: BTreeMap::new(),
+            reports: sys::output_pipe()?,
+            deadline: None,
+        };
         network.scan();
         Ok(network)
     }
@@ -66,6 +74,9 @@ impl Network {
                 continue;
             }
             let mac = sys::text(format!("sys/class/net/{interface}/address"));
+            if self.manual_macs.contains(&mac) {
+                continue;
+            }
             if !self.macs.contains(&mac) {
                 self.macs.push(mac.clone());
             }

@@ -27,6 +27,8 @@ if [ -e ../udhcpd.conf ]; then
     ip address add 10.9.0.1/32 dev server
     ip link set server up
     mkdir -p sys/class/net/eth0/device
+    echo 02:02:02:02:02:02 > sys/class/net/eth0/address
     busybox udhcpd -f -a 1 ../udhcpd.conf 2> /dev/null &
 fi
-exec "$0" --prepared
+# No namespace has its own clock.
+exec setpriv --bounding-set -sys_time --inh-caps -sys_time "$0" --prepared

@@ -120,3 +120,24 @@ fn exec_repairs_a_container_that_waits_for_its_restart() {
     let (status, log) = guest.finish();
     assert!(status.exit_code == Some(0) && log.ends_with("fine\n"), "{log}");
 }
+
+#[test]
+fn a_manual_nic_is_left_to_the_container() {
+    let disks = Disks::new("echo own > etc/resolv.conf");
+    disks.host("printf '%s\n' 'interface server' 'lease_file leases' 'pidfile pid' > udhcpd.conf");
+    let nics = vec![types::MacAddress([2; 6])];
+    let mut guest = disks.boot(&Settings { manual_nics: nics.clone(), nics, ..script(IDLE) });
+    assert_eq!(guest.sh("cat /sys/class/net/eth0/operstate /etc/resolv.conf"), "down\nown\n");
+    assert_eq!(guest.until(|_| true).problem, "");
+}
+
+#[test]
+fn the_problem_ends_with_the_output_of_the_failed_check() {
+    let (disks, mut settings) = (Disks::new(""), script(IDLE));
+    let command = shell("seq 50000; echo no database >&2; exit 2").command;
+    settings.process.health =
+        Some(HealthCheck { command, interval_ms: 20, retries: 1, ..HealthCheck::default() });
+    let problem = disks.boot(&settings).until(|status| status.health == Some(Health::Unhealthy)).problem;
+    assert!(problem.starts_with("the health check exited with code 2: "), "{problem}");
+    assert!(problem.ends_with("49999 50000 no database") && problem.len() < 300, "{problem}");
+}

@@ -44,3 +44,15 @@ fn only_a_new_volume_without_a_signature_is_formatted() {
         disks.host("cmp data before");
     }
 }
+
+#[test]
+fn a_full_volume_is_reported_unless_it_is_read_only() {
+    let (disks, mut settings) = (Disks::new(""), script(IDLE));
+    let mut guest = disks.boot(&settings);
+    assert!(guest.until(|_| true).used_percent["/data"] < 10);
+    guest.sh("! dd if=/dev/zero of=/data/big bs=4k 2> /dev/null");
+    assert!(guest.until(|status| status.used_percent["/data"] == 100).used_percent["/"] < 50);
+    guest.stop();
+    settings.mounts[0].read_only = true;
+    assert!(disks.boot(&settings).until(|_| true).used_percent.keys().eq(["/"]));
+}

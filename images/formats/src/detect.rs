@@ -104,12 +104,7 @@ const SIGNATURES: [(usize, &[u8], &str, Conversion); 28] = [
     (0, b"Bochs Virtual HD Image", "a Bochs disk", Conversion::Convert),
     (0, b"#!/bin/sh\n#V2.0 Format\n", "a cloop image", Conversion::Convert),
     (0, b"\x3a\xff\x26\xed", "an Android sparse image", Conversion::Instructions("unpack it with simg2img")),
-    (
-        0,
-        b"VMA\0",
-        "a Proxmox backup (vma)",
-        Conversion::Instructions("unpack it with `vma extract` on a Proxmox host"),
-    ),
+    (0, b"VMA\0", "a Proxmox backup (vma)", Conversion::Instructions("import it with `poolctl vm import`")),
     (
         0,
         b"MSWIM\0\0\0",
@@ -209,7 +204,7 @@ impl HeadAndTail {
             // A sparse file with no embedded descriptor is one extent of a split disk. An empty descriptor counts too,
             // because some tools reserve its space in each extent but store it in a separate file.
             if at == 0 || self.head.get(at) == Some(&0) {
-                let words = "convert the small .vmdk file that names this one, with all its parts beside it";
+                let words = "import the small .vmdk file that names this one, with all its parts beside it";
                 return Some(
                     ("a part of a split VMware disk (vmdk)", Conversion::Instructions(words)).into(),
                 );
@@ -261,6 +256,15 @@ impl HeadAndTail {
 
     fn tar(&self) -> Option<Foreign> {
         let first = tar::member(&self.head)?;
+        if first.name == "ova.xml" {
+            return Some(
+                (
+                    "an XCP-ng export (xva)",
+                    Conversion::Instructions("export the VM as OVA, or its disks as VHD"),
+                )
+                    .into(),
+            );
+        }
         let name = match first.name.to_lowercase().ends_with(".ovf") {
             true => "an appliance (ova)",
             false => "a tar archive",

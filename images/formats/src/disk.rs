@@ -11,6 +11,9 @@ use std::{
     os::unix::fs::FileExt as _,
 };
 
+/// Size of a sector.
+pub const SECTOR_BYTES: u64 = 512;
+
 /// Kind of a contiguous range (run) of a disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Run {

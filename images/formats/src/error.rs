@@ -152,6 +152,15 @@ pub enum ImageError {
         /// The output file's extension, without the dot.
         ending: String,
     },
+    /// A stream exceeds its announced size.
+    #[error("it has more than {size} bytes")]
+    Longer { size: u64 },
+    /// An NBD server exports an image file instead of the disk in it.
+    #[error("the export is not a raw disk")]
+    ExportNotRaw,
+    /// A file that a vmdk descriptor lists can't be read.
+    #[error("its extent {name:?}: {problem}")]
+    Extent { name: String, problem: String },
     /// An I/O operation failed.
     #[error(transparent)]
     Io(#[from] io::Error),
@@ -169,6 +178,7 @@ impl ImageError {
                 | Self::EndsEarly { .. }
                 | Self::Unsupported { .. }
                 | Self::Encrypted
+                | Self::ExportNotRaw
         )
     }
 
@@ -207,6 +217,9 @@ impl ImageError {
             Self::TooLong { .. } => {
                 "choose a name that ends in .qcow2: such a file needs space only for its data"
             }
+            Self::Longer { .. } => "correct --size",
+            Self::ExportNotRaw => "serve the image with `qemu-nbd --read-only`, which decodes it",
+            Self::Extent { .. } => "copy all files of the disk, unchanged, into one directory",
             Self::NotQcow2 => "omit --format",
             Self::Io(error) if error.kind() == io::ErrorKind::StorageFull => {
                 "choose a directory with more free space"

@@ -16,6 +16,14 @@ pub trait Folder {
     /// Fails if the file does not exist or can't be read.
     fn open(&self, name: &str) -> io::Result<File>;
 
+    /// Like [`open`](Self::open), for a name from a descriptor: only a regular file below this directory is opened.
+    ///
+    /// # Errors
+    /// Also fails if the name or a symbolic link leads elsewhere.
+    fn open_within(&self, _name: &str) -> io::Result<File> {
+        Err(io::ErrorKind::NotFound.into())
+    }
+
     /// Creates an unnamed scratch file and returns it with the directory whose space it uses.
     ///
     /// # Errors
@@ -38,6 +46,14 @@ impl LocalFolder {
 impl Folder for LocalFolder {
     fn open(&self, name: &str) -> io::Result<File> {
         open_image(&self.0.join(name))
+    }
+
+    fn open_within(&self, name: &str) -> io::Result<File> {
+        let path = self.0.join(name).canonicalize()?;
+        if !path.starts_with(self.0.canonicalize()?) || !path.is_file() {
+            return Err(io::Error::other("it is not a regular file in the directory of the descriptor"));
+        }
+        open_image(&path)
     }
 
     fn scratch(&self) -> io::Result<(File, PathBuf)> {

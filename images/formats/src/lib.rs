@@ -11,12 +11,13 @@
 //! Invariants:
 //! - A file whose content indicates another format is treated as a raw disk only if the caller explicitly requests
 //!   that.
-//! - A file that an image refers to is never opened, except the base of an increment written by `volume export`, in the
-//!   same directory.
+//! - A file that an image refers to is never opened, except the base of an increment written by `volume export` and the
+//!   extents of a vmdk descriptor, in the same directory.
 //! - Memory use is bounded for any input. A damaged or truncated image is detected before the first step is returned.
+//!   For a pipe, an NBD export or a vma archive, that may happen as late as at the end.
 //!
 //! Out of scope: writing formats other than raw, qcow2 and vmdk; reading rare formats, which qemu-img can convert;
-//! network and pool access.
+//! pool access.
 
 mod advice;
 mod base;
@@ -34,6 +35,7 @@ mod names;
 mod new_file;
 mod patched;
 mod qcow2;
+mod sequential;
 mod source;
 mod sparse;
 mod stream;
@@ -45,6 +47,7 @@ mod vdi;
 mod vhd;
 mod vhdx;
 mod vmdk;
+mod vmdk_descriptor;
 
 #[cfg(test)]
 mod layer_tests;
@@ -61,6 +64,7 @@ pub use folder::{Folder, LocalFolder, open_image};
 pub use names::{conversion_for, format_of};
 pub use new_file::NewFile;
 pub use qcow2::{Identity, identity};
+pub use sequential::{DiskStream, Extent, NbdDisk, Pipe, Vma, is_nbd_uri};
 pub use source::{Format, Layout, Source, Step, join};
 pub use sparse::runs;
 pub use stream::VmdkStream;

@@ -23,7 +23,7 @@ use crate::{
     tar::{self, Member},
     truncation,
     unpacker::{self, BUFFER_BYTES, Report, Unpacker},
-    vdi, vhd, vhdx, vmdk,
+    vdi, vhd, vhdx, vmdk, vmdk_descriptor,
 };
 use nix::sys::statvfs::fstatvfs;
 use std::{
@@ -102,12 +102,30 @@ impl Source {
     /// # Errors
     /// Fails if the file is not a supported image, or is damaged or truncated.
     pub fn open(
-        file: File,
+        mut file: File,
         format: Option<Format>,
         folder: &dyn Folder,
         report: Report<'_>,
     ) -> Result<Self, ImageError> {
-        let watched = vec![(file.try_clone()?, Stamp::of(&file)?)];
+        let mut watched = vec![(file.try_clone()?, Stamp::of(&file)?)];
+        if format.is_none()
+            && let Some(text) = vmdk_descriptor::text_of(&ends(&mut file)?)
+        {
+            let (disk, files) = vmdk_descriptor::open(&text, folder)?;
+            for file in files {
+                let stamp = Stamp::of(&file)?;
+                watched.push((file, stamp));
+            }
+            let (size, layout) = (disk.size(), Layout::Structured);
+            return Ok(Self {
+                size,
+                at: 0,
+                content: Content::Disk(disk),
+                bases: Vec::new(),
+                layout,
+                watched,
+            });
+        }
         let OpenedImage { content, size, bases, layout } = OpenedImage::new(file, format, folder, report)?;
         Ok(Self { size, at: 0, content, bases, layout, watched })
     }

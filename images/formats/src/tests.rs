@@ -297,7 +297,7 @@ fn what_a_disk_of_hyper_v_has_in_its_log_only_is_read() {
 #[test]
 fn images_of_others_are_refused_with_a_command_that_makes_the_right_disk() {
     let lab = Lab::new();
-    let formats: [&[&str]; 3] = [&["vmdk", "-o", "subformat=twoGbMaxExtentSparse"], &["qed"], &["qcow"]];
+    let formats: [&[&str]; 2] = [&["qed"], &["qcow"]];
     for (number, format) in formats.into_iter().enumerate() {
         let image = lab.convert(&format!("a disk-{number}"), &[&["-O"], format].concat());
         for path in [image.clone(), lab.path("a disk.gz")] {

@@ -12,7 +12,7 @@ use crate::{
 use std::fs::File;
 
 /// Disk types in the vhd footer.
-const FIXED: u64 = 2;
+pub const FIXED: u64 = 2;
 const DYNAMIC: u64 = 3;
 
 /// Sector size. Each block is preceded by a bitmap with one bit per sector, padded to whole sectors.

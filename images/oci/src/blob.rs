@@ -10,8 +10,8 @@ use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 use std::rc::Rc;
 
-/// Enough bytes for the magic number of each compression format.
-const MAGIC_BYTES: u64 = 16;
+/// Enough bytes for the magic number of each compression format, and for the version of squashfs.
+const MAGIC_BYTES: u64 = 32;
 
 /// The unread part of a blob. Clones read independently.
 #[derive(Clone)]
@@ -45,10 +45,13 @@ impl Blob {
         Ok(content)
     }
 
-    /// Detects the compression by content, since media types are often wrong.
-    pub fn compression(&self) -> io::Result<Option<CompressionFormat>> {
+    /// Detects the compression by content, since media types are often wrong. Refuses squashfs by name.
+    pub fn compression(&self) -> Result<Option<CompressionFormat>> {
         let mut head = Vec::new();
         self.clone().take(MAGIC_BYTES).read_to_end(&mut head)?;
+        if head.starts_with(b"hsqs") && head.ends_with(&[4, 0, 0, 0]) {
+            return Err(ImageError::Squashfs);
+        }
         Ok(CompressionFormat::of(&head))
     }
 }

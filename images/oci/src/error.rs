@@ -43,6 +43,11 @@ pub enum ImageError {
     NotASystem,
     #[error("it is not a tar archive, or is damaged: invalid {what} before byte {offset}")]
     Tar { what: &'static str, offset: u64 },
+    #[error(
+        "it is a squashfs image; convert it with `sqfs2tar FILE > root.tar` from the package squashfs-tools-ng, and \
+         import that with `poolctl template import NAME --rootfs root.tar`"
+    )]
+    Squashfs,
     #[error("the tar archive is truncated")]
     Truncated,
     #[error("a path with `..` could leave the root")]

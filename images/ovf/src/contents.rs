@@ -111,7 +111,7 @@ impl PackageError {
     pub fn remedy(&self, path: &Path) -> String {
         let sentence = match self {
             Self::NotAppliance | Self::Descriptors(0) => {
-                "import a disk by itself with `poolctl volume import`"
+                "`poolctl vm import` also reads .conf, .vma, .vmx and libvirt XML files; import a disk by itself with `poolctl volume import`"
             }
             Self::NotArchive => {
                 "choose the .ova file, or use `poolctl vm import`, which finds the disks beside the descriptor"

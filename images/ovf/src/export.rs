@@ -87,11 +87,13 @@ pub fn describe(vm: &v1::Vm, sources: Vec<Source>, options: Options) -> v1::Appl
     let disk = |disk: &v1::ApplianceDisk| Disk {
         file: Some(disk.file.clone()),
         capacity_bytes: Some(disk.size_bytes),
+        ..Disk::default()
     };
-    let nics = vm
-        .nics
-        .iter()
-        .map(|nic| Nic { network: nic.network.clone(), mac: options.keep_macs.then(|| nic.mac.clone()) });
+    let nics = vm.nics.iter().map(|nic| Nic {
+        network: nic.network.clone(),
+        mac: options.keep_macs.then(|| nic.mac.clone()),
+        ..Nic::default()
+    });
     let machine = Machine {
         name: vm.name.clone(),
         vcpus: vm.vcpus.into(),
@@ -100,6 +102,7 @@ pub fn describe(vm: &v1::Vm, sources: Vec<Source>, options: Options) -> v1::Appl
         disks: disks.iter().map(disk).collect(),
         nics: nics.collect(),
         others: Vec::new(),
+        native: None,
         start: None,
     };
     v1::ApplianceDescription {

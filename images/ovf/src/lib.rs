@@ -4,6 +4,7 @@
 //! ```text
 //!  .ova, .ovf ─▶ contents ─▶ text ─▶ read (items, references, properties) ─▶ Appliance ─▶ plan: names, networks, group
 //!                   └─▶ package: manifest, disks ─▶ images::Source
+//!  .conf, .vmx, libvirt XML ─▶ native ─▶ Appliance
 //! ```
 //! Invariants:
 //! - An appliance is complete or refused: no disk is dropped, shortened, or read without its parent.
@@ -19,6 +20,7 @@ mod excerpts;
 pub mod export;
 mod items;
 mod manifest;
+pub mod native;
 mod package;
 mod plan;
 mod platform;
@@ -40,6 +42,7 @@ pub use read::parse;
 pub use write::{Hardware, write};
 
 use std::collections::BTreeMap;
+use types::pc::{DiskModel, NicModel};
 
 /// Maximum size of an OVF descriptor in bytes. Those of large appliances reach a few hundred KiB.
 pub const TEXT_BYTES_MAX: usize = 4 << 20;
@@ -83,7 +86,7 @@ pub struct DiskFile {
 }
 
 /// A virtual machine described by an OVF descriptor.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Machine {
     /// Name of the VM in the OVF descriptor, or its OVF id if it has no name.
     pub name: String,
@@ -100,24 +103,50 @@ pub struct Machine {
     pub others: Vec<String>,
     /// The VM's position in the OVF appliance's start order, or `None` if the descriptor gives it none.
     pub start: Option<Start>,
+    /// `None` for OVF.
+    pub native: Option<NativeSettings>,
 }
 
-/// A disk of a virtual machine in an appliance.
-#[derive(Debug, Clone, PartialEq, Eq)]
+/// The settings that only a platform's [own descriptor](native) has.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct NativeSettings {
+    pub is_linux: bool,
+    pub has_tpm: bool,
+    pub serial_number: Option<String>,
+    pub tags: Vec<String>,
+    pub description: String,
+}
+
+/// A disk of a virtual machine in an appliance. OVF sets only the file and the capacity.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Disk {
     /// Name of the file with the disk's content, or `None` for an empty disk.
     pub file: Option<String>,
     /// Declared capacity of the disk, if any. The image may be larger.
     pub capacity_bytes: Option<u64>,
+    /// The disk's name on its platform, such as `scsi0` or `vda`.
+    pub key: String,
+    /// The ID of its device in the platform's QEMU.
+    pub device_id: String,
+    /// QEMU's name of the declared image format.
+    pub format: Option<String>,
+    pub model: Option<DiskModel>,
+    /// Whether it is the store of the UEFI variables, which follows all disks.
+    pub is_firmware: bool,
+    /// The reason why it is not imported unless the user names its content.
+    pub obstacle: Option<&'static str>,
 }
 
 /// A NIC of a virtual machine in an appliance.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Nic {
     /// Name of the network on the exporting system.
     pub network: String,
     /// MAC address, if the descriptor specifies one.
     pub mac: Option<String>,
+    pub model: Option<NicModel>,
+    /// The name that udev derives from its place on the platform; empty if that is unknown.
+    pub name: String,
 }
 
 /// A machine's entry in the appliance's start order.

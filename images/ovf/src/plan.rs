@@ -1,11 +1,11 @@
 //! Plans the objects that an appliance becomes in a pool: VMs and volumes with valid, free names, networks, and a group for the start order.
 
-use crate::{Appliance, Disk, Machine, Platform};
-use proto::v1::{CreateVmRequest, NewDisk, NewVm, PcSpec, VmSpec};
+use crate::{Appliance, Disk, Machine, NativeSettings, Nic, Platform};
+use proto::v1::{CreateVmRequest, Metadata, NewDisk, NewVm, NewVms, PcSpec, VmSpec};
 use std::{collections::BTreeSet, convert::Infallible, path::Path, str::FromStr};
 use types::{
     MacAddress,
-    limits::{BLOCK_BYTES, is_valid_name},
+    limits::{BLOCK_BYTES, is_valid_name, volume_bytes},
     names::disk_name,
     pc::{DiskModel, GuestOs, NicModel},
     units::name::suggest_valid,
@@ -46,6 +46,8 @@ pub struct Options<'a> {
     pub nets: &'a [Network],
     /// Whether the VMs get the q35 machine with their original device models.
     pub keep_models: bool,
+    /// Whether the pool's feature level has that disk model.
+    pub has_virtio_scsi: bool,
 }
 
 /// VM and volume names that already exist in the pool, which an appliance import must not reuse.
@@ -68,13 +70,26 @@ pub struct PlannedVm {
     pub disks: Vec<PlannedDisk>,
     platform: Platform,
     keep_models: bool,
+    native: Option<NativeSettings>,
+    /// The original of each NIC.
+    pub nics: Vec<Nic>,
 }
 
 impl PlannedVm {
-    /// Builds the request that creates this VM on the given new disks.
-    #[must_use]
-    pub fn request(&self, disks: Vec<NewDisk>) -> NewVm {
-        let Self { name, vcpus, memory_bytes, networks: nets, macs, platform, keep_models, disks: _ } =
+    /// Builds the request that creates this VM on disks of these sizes.
+    fn request(&self, disk_bytes: impl Iterator<Item = u64>) -> NewVm {
+        let new_disk = |(PlannedDisk { name, disk }, bytes): (&PlannedDisk, u64)| NewDisk {
+            name: name.clone(),
+            size_bytes: volume_bytes(bytes),
+            model: disk
+                .model
+                .filter(|it| Some(*it) != self.platform.disk_model)
+                .map(|it| it.to_string())
+                .unwrap_or_default(),
+            is_firmware: disk.is_firmware,
+        };
+        let disks = self.disks.iter().zip(disk_bytes).map(new_disk).collect();
+        let Self { name, vcpus, memory_bytes, networks: nets, macs, platform, keep_models, .. } =
             self.clone();
         // The VM gets a PCI bus, as it had on its original hypervisor.
         let spec = Some(VmSpec {
@@ -91,8 +106,30 @@ impl PlannedVm {
             nic_model: keep_models.then(|| platform.nic_model.unwrap_or(NicModel::E1000e).to_string()),
             ..PcSpec::default()
         };
-        let vm = CreateVmRequest { name, vcpus, memory_bytes, nets, macs, spec, ..Default::default() };
-        NewVm { vm: Some(vm), disks, origin: Some(origin) }
+        let mut vm = CreateVmRequest { name, vcpus, memory_bytes, nets, macs, spec, ..Default::default() };
+        if let Some(native) = self.native.clone() {
+            vm.spec.get_or_insert_default().pc = Some(self.native_hardware(&native, origin.clone()));
+            let labels = native.tags.into_iter().map(|tag| (tag, String::new())).collect();
+            vm.metadata = Some(Metadata { labels, description: native.description, protected: false });
+        }
+        NewVm { vm: Some(vm), disks, origin: Some(origin), warm_import: None }
+    }
+
+    fn native_hardware(&self, native: &NativeSettings, pc: PcSpec) -> PcSpec {
+        let models = self
+            .nics
+            .iter()
+            .zip(&self.macs)
+            .filter(|(nic, mac)| nic.model != self.platform.nic_model && !mac.is_empty());
+        let names = Vec::from_iter(self.nics.iter().map(|nic| nic.name.as_str())).join(",");
+        PcSpec {
+            os: pc.os.clone().or_else(|| native.is_linux.then(|| GuestOs::Linux.to_string())),
+            tpm: Some(native.has_tpm),
+            serial_number: native.serial_number.clone(),
+            nic_models: models.filter_map(|(nic, mac)| Some((mac.clone(), nic.model?.to_string()))).collect(),
+            nic_names: Some(names.trim_end_matches(',').to_owned()),
+            ..pc
+        }
     }
 }
 
@@ -211,6 +248,14 @@ impl Appliance {
 }
 
 impl Plan {
+    /// Builds the request that creates the VMs. `disk_bytes` yields the sizes of all their disks in order.
+    pub fn request(&self, mut disk_bytes: impl Iterator<Item = u64>) -> NewVms {
+        let vms = self.machines.iter().map(|machine| machine.request(&mut disk_bytes)).collect();
+        let (group, delay_s) =
+            self.group.clone().map(|group| (group.name, group.delay_s)).unwrap_or_default();
+        NewVms { vms, group, delay_s, interleaved: false }
+    }
+
     /// Plans an import. Volumes get unused names; a VM or group whose name is taken is rejected later by the pool.
     ///
     /// # Errors
@@ -274,8 +319,12 @@ fn mapped_network<'a>(theirs: &str, nets: &'a [Network]) -> Option<&'a str> {
 
 fn check_networks(appliance: &Appliance, nets: &[Network]) -> Result<(), PlanError> {
     let mut known = appliance.networks();
-    if let Some(name) =
-        nets.iter().filter_map(|net| net.theirs.clone()).find(|name| known.binary_search(name).is_err())
+    // The VMs of a platform can share one map. Without a default, a misspelt name still leaves its network unmapped.
+    let is_shared =
+        appliance.machines.iter().all(|it| it.native.is_some()) && nets.iter().all(|it| it.theirs.is_some());
+    if !is_shared
+        && let Some(name) =
+            nets.iter().filter_map(|net| net.theirs.clone()).find(|name| known.binary_search(name).is_err())
     {
         return Err(PlanError::NoSuchNetwork { name, known });
     }
@@ -289,17 +338,20 @@ fn planned(
     options: Options<'_>,
     volumes: &mut BTreeSet<String>,
 ) -> PlannedVm {
-    let Options { nets, keep_models, .. } = options;
+    let Options { nets, keep_models, has_virtio_scsi, .. } = options;
+    let mut platform = machine.platform.clone();
+    platform.disk_model = machine.disks.first().and_then(|disk| disk.model).or(platform.disk_model);
+    platform.disk_model.take_if(|model| *model == DiskModel::VirtioScsi && !has_virtio_scsi);
     // Treat an invalid MAC address as absent.
     let own = |mac: &Option<String>| mac.clone().filter(|mac| mac.parse::<MacAddress>().is_ok());
-    let nics =
-        machine.nics.iter().filter_map(|nic| Some((mapped_network(&nic.network, nets)?, own(&nic.mac))));
+    let nics = machine.nics.iter().filter_map(|nic| Some((mapped_network(&nic.network, nets)?, nic)));
     let nics = nics.filter(|(network, _)| !network.is_empty());
-    let (networks, macs) = nics.map(|(network, mac)| (network.to_owned(), mac.unwrap_or_default())).unzip();
+    let (networks, nics): (_, Vec<_>) = nics.map(|(network, nic)| (network.to_owned(), nic.clone())).unzip();
+    let macs = nics.iter().map(|nic| own(&nic.mac).unwrap_or_default()).collect();
     let disks = (1..).zip(&machine.disks).map(|(number, disk)| {
         // Name an imported VM's first disk `NAME-disk`, without a number, because existing scripts expect that.
-        let first = Some(format!("{name}-disk"))
-            .filter(|it| number == 1 && is_valid_name(it) && !volumes.contains(it));
+        let first = Some(format!("{name}-{}", if disk.is_firmware { "firmware" } else { "disk" }))
+            .filter(|it| (number == 1 || disk.is_firmware) && is_valid_name(it) && !volumes.contains(it));
         let name = first.unwrap_or_else(|| disk_name(&name, number, |name| volumes.contains(name)));
         volumes.insert(name.clone());
         PlannedDisk { name, disk: disk.clone() }
@@ -311,8 +363,10 @@ fn planned(
         networks,
         macs,
         disks: disks.collect(),
-        platform: machine.platform.clone(),
-        keep_models,
+        platform,
+        keep_models: keep_models || machine.native.is_some(),
+        native: machine.native.clone(),
+        nics,
         name,
     }
 }
@@ -320,7 +374,7 @@ fn planned(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Nic, Start};
+    use crate::Start;
 
     fn machine(name: &str, order: u64) -> Machine {
         Machine {
@@ -329,11 +383,16 @@ mod tests {
             memory_bytes: 1 << 30,
             platform: crate::Platform::default(),
             disks: vec![
-                Disk { file: Some("a.vmdk".into()), capacity_bytes: None },
-                Disk { file: None, capacity_bytes: Some(7) },
+                Disk { file: Some("a.vmdk".into()), capacity_bytes: None, ..Disk::default() },
+                Disk { file: None, capacity_bytes: Some(7), ..Disk::default() },
             ],
-            nics: vec![Nic { network: "VM Network".into(), mac: Some("00:50:56:00:00:01".into()) }],
+            nics: vec![Nic {
+                network: "VM Network".into(),
+                mac: Some("00:50:56:00:00:01".into()),
+                ..Nic::default()
+            }],
             others: vec!["floppy drive".into()],
+            native: None,
             start: (order > 0).then_some(Start { order, delay_s: 600 }),
         }
     }
@@ -352,7 +411,13 @@ mod tests {
         let appliance = Appliance { machines, ..Appliance::default() };
         Plan::new(
             &appliance,
-            Options { file: Path::new("my shop.ova"), name, nets: &nets, keep_models: false },
+            Options {
+                file: Path::new("my shop.ova"),
+                name,
+                nets: &nets,
+                keep_models: false,
+                has_virtio_scsi: true,
+            },
             taken,
         )
     }

@@ -54,6 +54,7 @@ impl Platform {
 fn disk_model(controller: &Item<'_>) -> Option<DiskModel> {
     match controller.text("resourcesubtype")?.to_ascii_lowercase().as_str() {
         "virtualscsi" => Some(DiskModel::Pvscsi),
+        "virtioscsi" => Some(DiskModel::VirtioScsi),
         "lsilogicsas" => Some(DiskModel::LsiSas),
         "ahci" | "vmware.sata.ahci" => Some(DiskModel::Sata),
         _ => None,
@@ -65,7 +66,7 @@ fn nic_model(nic: &Item<'_>) -> Option<NicModel> {
 }
 
 /// Normalises a UUID that is written with braces, dashes or spaces.
-fn uuid(text: &str) -> Option<String> {
+pub(crate) fn uuid(text: &str) -> Option<String> {
     let digits = text.replace(['{', '}', '-', ' '], "").to_ascii_lowercase();
     let is_one = digits.len() == 32
         && digits.bytes().all(|it| it.is_ascii_hexdigit())
@@ -105,16 +106,20 @@ mod tests {
                 disk_model: Some(disk),
                 nic_model: Some(nic),
             };
-            let disks =
-                (0..9).map(|it| Disk { file: Some(format!("{it}.vmdk")), capacity_bytes: Some(1 << 20) });
+            let disks = (0..9).map(|it| Disk {
+                file: Some(format!("{it}.vmdk")),
+                capacity_bytes: Some(1 << 20),
+                ..Disk::default()
+            });
             let machine = Machine {
                 name: "desk".to_owned(),
                 vcpus: 2,
                 memory_bytes: 1 << 30,
                 platform,
                 disks: disks.collect(),
-                nics: vec![Nic { network: "lan".to_owned(), mac: None }],
+                nics: vec![Nic { network: "lan".to_owned(), mac: None, ..Nic::default() }],
                 others: Vec::new(),
+                native: None,
                 start: None,
             };
             assert_eq!(parse(write(&machine, Hardware::Vmware).as_str()).unwrap().machines, [machine]);

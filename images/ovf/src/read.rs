@@ -28,13 +28,7 @@ const PADDING_BYTES_MAX: usize = 1024;
 /// # Errors
 /// Fails if the text is not a valid descriptor or lacks a setting that a machine needs.
 pub fn parse(text: &str) -> Result<Appliance, OvfError> {
-    // Trim the byte order mark and blank lines that editors add, and the NUL padding of some archivers.
-    let text =
-        text.trim_matches(|letter: char| letter.is_whitespace() || matches!(letter, '\u{feff}' | '\0'));
-    check_complexity(text)?;
-    let options = ParsingOptions { nodes_limit: NODES_MAX, ..ParsingOptions::default() };
-    let document = Document::parse_with_options(text, options)
-        .map_err(|error| OvfError::NotXml(sanitized(&error.to_string())))?;
+    let document = document(text)?;
     let root = document.root_element();
     for node in root.descendants() {
         if node.attributes().any(|it| it.value().len() - it.value().trim().len() > PADDING_BYTES_MAX) {
@@ -57,6 +51,17 @@ pub fn parse(text: &str) -> Result<Appliance, OvfError> {
         systems.into_iter().map(|system| envelope.machine(system)).collect::<Result<_, _>>()?;
     let (files, unused) = envelope.references.finish(&machines)?;
     Ok(Appliance { machines, files, unused, assumptions: envelope.assumptions })
+}
+
+/// Parses XML within the limits.
+pub(crate) fn document(text: &str) -> Result<Document<'_>, OvfError> {
+    // Trim the byte order mark and blank lines that editors add, and the NUL padding of some archivers.
+    let text =
+        text.trim_matches(|letter: char| letter.is_whitespace() || matches!(letter, '\u{feff}' | '\0'));
+    check_complexity(text)?;
+    let options = ParsingOptions { nodes_limit: NODES_MAX, ..ParsingOptions::default() };
+    Document::parse_with_options(text, options)
+        .map_err(|error| OvfError::NotXml(sanitized(&error.to_string())))
 }
 
 fn check_complexity(text: &str) -> Result<(), OvfError> {
@@ -156,6 +161,7 @@ impl<'a, 'input> Envelope<'a, 'input> {
             disks: self.disks(&name, system, &items, &properties)?,
             nics: nics(system, &items),
             others: others.into_iter().map(str::to_owned).collect(),
+            native: None,
             start: self.start(id),
             name,
         })
@@ -202,13 +208,13 @@ fn nics(system: Node<'_, '_>, items: &[Item<'_>]) -> Vec<Nic> {
         let of_virtualbox = adapters.next().and_then(|adapter| attribute(adapter, "MACAddress"));
         let addresses = [item.text("address"), item.text("macaddress"), of_virtualbox];
         let network = item.text("connection").unwrap_or_default().replace(char::is_control, "");
-        Nic { network, mac: addresses.into_iter().flatten().find_map(mac) }
+        Nic { network, mac: addresses.into_iter().flatten().find_map(mac), ..Nic::default() }
     };
     items.iter().filter(|item| item.kind() == Kind::Nic).map(nic).collect()
 }
 
 /// Normalizes a MAC address written with colons, dashes or no separator to the form with colons.
-fn mac(text: &str) -> Option<String> {
+pub(crate) fn mac(text: &str) -> Option<String> {
     let digits = text.replace([':', '-'], "");
     let is_one = digits.len() == 12 && digits.bytes().all(|it| it.is_ascii_hexdigit());
     is_one.then(|| (0..12).step_by(2).map(|at| &digits[at..at + 2]).collect::<Vec<_>>().join(":"))

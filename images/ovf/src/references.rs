@@ -106,11 +106,16 @@ impl<'a, 'input> References<'a, 'input> {
             return Ok(Disk {
                 file: None,
                 capacity_bytes: Some(own_capacity(item, properties).ok_or_else(missing)?),
+                ..Disk::default()
             });
         };
         let unknown = || OvfError::NoSuchDisk { machine: machine.to_owned(), disk: sanitized(resource) };
         let file = find(&self.files, resource).ok_or_else(unknown)?;
-        Ok(Disk { file: Some(self.add(resource, file, None, None)?), capacity_bytes: None })
+        Ok(Disk {
+            file: Some(self.add(resource, file, None, None)?),
+            capacity_bytes: None,
+            ..Disk::default()
+        })
     }
 
     fn declared(&mut self, disk: Node<'a, 'input>, properties: &Properties<'a>) -> Result<Disk, OvfError> {
@@ -141,7 +146,7 @@ impl<'a, 'input> References<'a, 'input> {
         if file.is_none() && capacity_bytes.is_none() {
             return Err(bad(id, "has neither a file nor a capacity"));
         }
-        Ok(Disk { file, capacity_bytes })
+        Ok(Disk { file, capacity_bytes, ..Disk::default() })
     }
 
     /// Adds the OVF file element `file`, which backs `disk`, to the list of disk files. Returns the file's name.

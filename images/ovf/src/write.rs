@@ -43,9 +43,11 @@ impl Hardware {
     fn controller(self, model: Option<DiskModel>) -> (&'static str, &'static str) {
         match (self, model.unwrap_or_default()) {
             (_, DiskModel::LsiSas) => ("6", "lsilogicsas"),
-            (Self::Vmware, DiskModel::Virtio | DiskModel::Pvscsi) => ("6", "VirtualSCSI"),
+            (Self::Vmware, DiskModel::Virtio | DiskModel::VirtioScsi | DiskModel::Pvscsi) => {
+                ("6", "VirtualSCSI")
+            }
             (Self::Vmware, DiskModel::Sata) => ("20", "vmware.sata.ahci"),
-            (Self::VirtualBox, DiskModel::Virtio) => ("20", "VirtioSCSI"),
+            (Self::VirtualBox, DiskModel::Virtio | DiskModel::VirtioScsi) => ("20", "VirtioSCSI"),
             (Self::VirtualBox, DiskModel::Sata | DiskModel::Pvscsi) => ("20", "AHCI"),
         }
     }

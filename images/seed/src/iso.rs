@@ -7,18 +7,28 @@
 //! The space before and after the files is left empty. File system probes such as `blkid`, which runs at every boot,
 //! read the start and end of a disk and some well-known offsets, and so never touch the files.
 //!
-//! Out of scope: subdirectories, and Joliet names, which only Windows needs.
+//! Windows ignores Rock Ridge. Its disks also have a Joliet descriptor, after the first one, and a second set of path
+//! tables and root directory.
+//!
+//! Out of scope: subdirectories.
 
 use crate::image::{Extent, Image};
 
 /// Size of an ISO 9660 logical sector and logical block, in bytes.
 const SECTOR: usize = 2048;
 
-/// Sector of the primary volume descriptor. The terminator follows it immediately.
+/// Sector of the primary volume descriptor.
 const DESCRIPTOR_AT: u32 = 16;
-const PATH_TABLE_LITTLE_AT: u32 = 18;
-const PATH_TABLE_BIG_AT: u32 = 19;
-const ROOT_AT: u32 = 20;
+
+/// Sectors of a directory tree: two path tables and the root directory.
+const TREE_SECTORS: u32 = 3;
+
+/// The way in which a directory tree names its files.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Naming {
+    RockRidge,
+    Joliet,
+}
 
 /// Sector of the first file, at 1.25 MiB: between the offsets of 1 and 2 MiB that are probed for VMFS and LUKS
 /// signatures.
@@ -68,7 +78,7 @@ impl SectorExtent {
 }
 
 /// Builds an ISO 9660 image that contains `files`. The image's `settings_offset` points to the first file.
-pub fn write(label: &str, files: &[File<'_>]) -> Image {
+pub fn write(label: &str, files: &[File<'_>], namings: &[Naming]) -> Image {
     let mut next = FILES_AT;
     let mut content = Vec::new();
     let mut place = |file: &File<'_>| {
@@ -83,13 +93,19 @@ pub fn write(label: &str, files: &[File<'_>]) -> Image {
     let bytes = offset(next).next_multiple_of(SIZE_STEP_BYTES) + END_BYTES;
     let sectors = u32::try_from(bytes / SECTOR as u64).expect("limits keep files small");
 
-    let mut head = Vec::new();
-    for part in [descriptor(label, sectors), terminator()] {
-        head.extend(sector(part));
+    let (mut descriptors, mut trees) = (Vec::new(), Vec::new());
+    let terminator_at = DESCRIPTOR_AT + namings.len() as u32;
+    for (naming, number) in namings.iter().zip(1..) {
+        let root = SectorExtent { sector: terminator_at + number * TREE_SECTORS, bytes: SECTOR as u32 };
+        descriptors.push(descriptor(*naming, label, sectors, root));
+        trees.push(path_table(root.sector.to_le_bytes(), 1_u16.to_le_bytes()));
+        trees.push(path_table(root.sector.to_be_bytes(), 1_u16.to_be_bytes()));
+        trees.push(match naming {
+            Naming::RockRidge => root_directory(root, files, &places),
+            Naming::Joliet => joliet_directory(root, files, &places),
+        });
     }
-    head.extend(sector(path_table(ROOT_AT.to_le_bytes(), 1_u16.to_le_bytes())));
-    head.extend(sector(path_table(ROOT_AT.to_be_bytes(), 1_u16.to_be_bytes())));
-    head.extend(sector(root_directory(files, &places)));
+    let head = descriptors.into_iter().chain([terminator()]).chain(trees).flat_map(sector).collect();
     let extents = vec![
         Extent { offset: offset(DESCRIPTOR_AT), data: head },
         Extent { offset: offset(FILES_AT), data: content },
@@ -121,33 +137,40 @@ fn both_short(number: u16) -> [u8; 4] {
 }
 
 /// Truncates or space-pads `text` to `length` bytes.
-fn padded(text: &str, length: usize) -> Vec<u8> {
-    let mut bytes = text.as_bytes()[..text.len().min(length)].to_vec();
-    bytes.resize(length, b' ');
+fn padded(naming: Naming, text: &str, length: usize) -> Vec<u8> {
+    let text = format!("{text:length$}");
+    let mut bytes = if naming == Naming::Joliet { ucs2(&text) } else { text.into_bytes() };
+    bytes.truncate(length);
     bytes
 }
 
-/// Builds the ISO 9660 primary volume descriptor (ECMA-119, 8.4).
-fn descriptor(label: &str, sectors: u32) -> Vec<u8> {
+fn ucs2(text: &str) -> Vec<u8> {
+    text.encode_utf16().flat_map(u16::to_be_bytes).collect()
+}
+
+/// Builds the ISO 9660 primary volume descriptor (ECMA-119, 8.4), or the supplementary one for Joliet (8.5).
+fn descriptor(naming: Naming, label: &str, sectors: u32, root: SectorExtent) -> Vec<u8> {
     /// Size of the path table, which contains only the root directory.
     const PATH_TABLE_BYTES: u32 = 10;
     /// Encoding of an unspecified date (ECMA-119, 8.4.26.1).
     const NO_DATE: [u8; 17] = *b"0000000000000000\0";
-    let mut bytes = b"\x01CD001\x01\0".to_vec();
-    bytes.extend(padded("", 32));
-    bytes.extend(padded(label, 32));
+    let (kind, character_set) = if naming == Naming::Joliet { (2, *b"%/E") } else { (1, [0; 3]) };
+    let mut bytes = [&[kind], &b"CD001\x01\0"[..]].concat();
+    bytes.extend(padded(naming, "", 32));
+    bytes.extend(padded(naming, label, 32));
     bytes.extend([0; 8]);
     bytes.extend(both(sectors));
-    bytes.extend([0; 32]);
+    bytes.extend(character_set);
+    bytes.extend([0; 29]);
     // ISO 9660 descriptor fields: volume set size, volume sequence number and logical block size.
     bytes.extend([both_short(1), both_short(1), both_short(SECTOR as u16)].concat());
     bytes.extend(both(PATH_TABLE_BYTES));
-    bytes.extend([PATH_TABLE_LITTLE_AT.to_le_bytes(), [0; 4]].concat());
-    bytes.extend([PATH_TABLE_BIG_AT.to_be_bytes(), [0; 4]].concat());
-    bytes.extend(record(SELF, DIRECTORY_FLAG, ROOT, &[]));
+    bytes.extend([(root.sector - 2).to_le_bytes(), [0; 4]].concat());
+    bytes.extend([(root.sector - 1).to_be_bytes(), [0; 4]].concat());
+    bytes.extend(record(SELF, DIRECTORY_FLAG, root, &[]));
     // Leave these identifiers blank: volume set, publisher, preparer, application, and the copyright, abstract and
     // bibliographic files.
-    bytes.extend(padded("", 4 * 128 + 3 * 37));
+    bytes.extend([4 * 128, 37, 37, 37].map(|length| padded(naming, "", length)).concat());
     bytes.extend([NO_DATE; 4].concat());
     // The ISO 9660 descriptor's file structure version, which is always 1.
     bytes.push(1);
@@ -164,12 +187,20 @@ fn path_table(extent: [u8; 4], parent: [u8; 2]) -> Vec<u8> {
     [&[1, 0], extent.as_slice(), &parent, SELF, &[0]].concat()
 }
 
-const ROOT: SectorExtent = SectorExtent { sector: ROOT_AT, bytes: SECTOR as u32 };
+fn joliet_directory(root: SectorExtent, files: &[File<'_>], places: &[SectorExtent]) -> Vec<u8> {
+    let files = files.iter().zip(places).map(|(file, place)| record(&ucs2(file.name), 0, *place, &[]));
+    [SELF, PARENT]
+        .map(|name| record(name, DIRECTORY_FLAG, root, &[]))
+        .into_iter()
+        .chain(files)
+        .flatten()
+        .collect()
+}
 
-fn root_directory(files: &[File<'_>], places: &[SectorExtent]) -> Vec<u8> {
+fn root_directory(root: SectorExtent, files: &[File<'_>], places: &[SectorExtent]) -> Vec<u8> {
     let of_root = [sharing_protocol(), attributes(DIRECTORY_MODE, 2), extension()].concat();
-    let mut bytes = record(SELF, DIRECTORY_FLAG, ROOT, &of_root);
-    bytes.extend(record(PARENT, DIRECTORY_FLAG, ROOT, &attributes(DIRECTORY_MODE, 2)));
+    let mut bytes = record(SELF, DIRECTORY_FLAG, root, &of_root);
+    bytes.extend(record(PARENT, DIRECTORY_FLAG, root, &attributes(DIRECTORY_MODE, 2)));
     for (file, place) in files.iter().zip(places) {
         let system_use = [attributes(FILE_MODE, 1), name(file.name)].concat();
         bytes.extend(record(file.identifier.as_bytes(), 0, *place, &system_use));

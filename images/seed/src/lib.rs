@@ -15,8 +15,7 @@
 //!
 //! Generated files are JSON, a subset of YAML without implicit typing: `on`, `012` and `10:20:30` remain strings.
 //!
-//! Out of scope: interpreting the settings, which is up to the guest; and Windows, which needs Joliet names on the
-//! disk.
+//! Out of scope: interpreting the settings, which is up to the guest.
 
 mod hook;
 mod image;
@@ -38,7 +37,7 @@ pub use password::{PasswordError, SALT_BYTES, hash_password};
 pub use user_data::{USER_DATA_BYTES_MAX, UserDataError, has_network_section, user_data};
 pub use yaml::YamlError;
 
-use iso::File;
+use iso::{File, Naming};
 use serde_json::{Value, json};
 
 /// Volume label by which cloud-init finds the seed disk.
@@ -78,6 +77,16 @@ impl Seed {
     /// Builds the seed disk image.
     #[must_use]
     pub fn image(&self) -> Image {
+        self.image_with(&[Naming::RockRidge])
+    }
+
+    /// Builds the seed disk image with the file names that Windows reads. Unlike the others, they have no permissions.
+    #[must_use]
+    pub fn windows_image(&self) -> Image {
+        self.image_with(&[Naming::RockRidge, Naming::Joliet])
+    }
+
+    fn image_with(&self, namings: &[Naming]) -> Image {
         let meta_data = document(&self.meta_data());
         let vendor_data = format!("#cloud-config-archive\n{}", document(&self.vendor_data()));
         let network_config = match &self.network_config {
@@ -93,6 +102,7 @@ impl Seed {
                 file("user-data", "USER_DATA.;1", &self.user_data),
                 file("vendor-data", "VENDOR_DATA.;1", vendor_data.as_bytes()),
             ],
+            namings,
         )
     }
 

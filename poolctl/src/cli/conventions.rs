@@ -9,11 +9,29 @@ pub const LIST_HEADING: &str = "Options of all lists";
 /// Names of the commands that only print a list.
 const LISTS: [&str; 3] = ["list", "snapshots", "silences"];
 
+/// Verbs and their hidden aliases, for the nouns that have no command of that name.
+const SYNONYMS: [(&str, &str); 6] = [
+    ("create", "add"),
+    ("add", "create"),
+    ("delete", "remove"),
+    ("remove", "delete"),
+    ("revoke", "delete"),
+    ("revert", "rollback"),
+];
+
 /// Adds the shared aliases and options to all commands below `noun`.
 pub fn apply(noun: Command) -> Command {
     // A group has both commands, and its `remove` only removes members.
     let deletion = if noun.find_subcommand("delete").is_some() { "delete" } else { "remove" };
+    // Where `add` stands beside `create`, it adds members, and `remove` must not delete the whole object.
+    let has = |name| noun.find_subcommand(name).is_some();
+    let is_free = |name| !has(name) && (name != "remove" || !(has("add") && has("create")));
+    let synonyms: Vec<_> = SYNONYMS.into_iter().filter(|(_, alias)| is_free(*alias)).collect();
     noun.mut_subcommands(|command| {
+        let aliases = Vec::from_iter(
+            synonyms.iter().filter(|(verb, _)| *verb == command.get_name()).map(|(_, alias)| *alias),
+        );
+        let command = command.aliases(aliases);
         let command = match command.get_name() {
             "list" => command.visible_alias("ls"),
             name if name == deletion || name == "revoke" => command.visible_alias("rm"),
@@ -53,7 +71,7 @@ impl ListOptions {
             Some((name, list)) if LISTS.contains(&name) => {
                 let columns = list.get_many("columns").into_iter().flatten().cloned().collect();
                 Self {
-                    layout: Layout { sort: list.get_one("sort").cloned(), columns },
+                    layout: Layout { sort: list.get_one("sort").cloned(), columns, ..Layout::default() },
                     watch: list.get_flag("watch"),
                 }
             }

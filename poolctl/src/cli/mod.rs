@@ -189,6 +189,9 @@ pub enum Noun {
     /// Manage networks for VMs
     #[command(subcommand, alias = "network")]
     Net(NetCommand),
+    /// Manage firewall rule sets for VMs and containers
+    #[command(subcommand)]
+    Firewall(network::firewall::FirewallCommand),
     /// Rebalance VMs across hosts
     #[command(subcommand)]
     Balance(BalanceCommand),

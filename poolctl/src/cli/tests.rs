@@ -408,11 +408,19 @@ fn an_alias_means_the_same_as_its_command() {
         ("user token rm 9", "user token revoke 9"),
         ("vm restart a", "vm reboot a"),
         ("vm shutdown a", "vm stop a"),
+        ("vm migrate a --host h1", "vm migrate a --to h1"),
+        ("vm rollback a@b", "vm revert a@b"),
+        ("vm set a --iso b", "vm set a --cdrom b"),
+        ("user add ann --role viewer --out a", "user create ann --role viewer --out a"),
+        ("registry create example.com", "registry add example.com"),
+        ("backup target delete a", "backup target remove a"),
+        ("backup plan remove a", "backup plan delete a"),
         ("vm move a", "vm migrate a"),
         ("vm exec a -- ls -l", "vm ssh a -- ls -l"),
     ] {
         assert_eq!(format!("{:?}", parse(alias).unwrap()), format!("{:?}", parse(command).unwrap()));
     }
+    assert!(parse("cluster remove a h1").is_err());
 }
 
 #[test]

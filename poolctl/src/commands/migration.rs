@@ -18,7 +18,8 @@ use proto::{
     limits::pool::MIGRATION_CONNECTIONS_MAX,
     v1::{
         self, CancelMigrationRequest, ListMigrationsRequest, MigrationRef, StartMigrationRequest,
-        migration_service_client::MigrationServiceClient,
+        host_service_client::HostServiceClient, migration_service_client::MigrationServiceClient,
+        vm_service_client::VmServiceClient,
     },
 };
 use std::time::Duration;
@@ -57,7 +58,7 @@ pub struct MigrateArguments {
     #[command(flatten)]
     pub vms: VmSelection,
     /// Target host [default: chosen by the pool]
-    #[arg(long, value_name = "HOST", value_parser = reference::name)]
+    #[arg(long, alias = "host", value_name = "HOST", value_parser = reference::name)]
     pub to: Option<String>,
     /// Convergence policy for a guest that dirties its memory quickly [default: default]
     #[arg(long, value_enum)]
@@ -139,6 +140,9 @@ async fn cancel(session: &mut Session, MigrationId(id): MigrationId) -> Result<(
 /// # Errors
 /// Fails if the pool rejects the request or the migration does not succeed.
 pub async fn migrate(arguments: MigrateArguments, session: &mut Session) -> Result<(), Failure> {
+    if arguments.to.is_none() {
+        refuse_host_as_vm(&arguments.vms.vms, session).await?;
+    }
     let vms = arguments.vms.names(session).await?;
     let begin = async |session: &mut Session, vm: String| {
         let request = request_of(&arguments, vm.clone());
@@ -159,6 +163,26 @@ pub async fn migrate(arguments: MigrateArguments, session: &mut Session) -> Resu
         None => Ok(()),
     };
     batch::together(session, vms, begin, end).await
+}
+
+/// Refuses Proxmox's syntax `migrate VM HOST`, which would move the VM to a host of the pool's choice.
+async fn refuse_host_as_vm(names: &[String], session: &Session) -> Result<(), Failure> {
+    let Some((last, vms @ [_, ..])) = names.split_last() else { return Ok(()) };
+    let host = call!(session.client, HostServiceClient, show, v1::HostRef { r#ref: last.clone() }).await;
+    let Ok(host) = host else { return Ok(()) };
+    match call!(session.client, VmServiceClient, show, v1::VmRef { r#ref: last.clone() }).await {
+        // A host's full name may also be the prefix of a VM's.
+        Ok(vm) if vm.name == *last || host.name != *last => Ok(()),
+        _ => {
+            let failure = Failure::new(
+                Exit::NotFound,
+                "VM_NOT_FOUND",
+                format!("vm {last}"),
+                "this is a host, so nothing was migrated",
+            );
+            Err(failure.with_remedy(format!("poolctl vm migrate {} --to {}", vms.join(" "), host.name)))
+        }
+    }
 }
 
 async fn end_of_migration(session: &mut Session, begun: v1::Migration, detach: bool) -> Result<(), Failure> {
@@ -240,6 +264,13 @@ impl Object for v1::Migration {
 
     fn cells(&self) -> Vec<String> {
         let record = self.record.clone().unwrap_or_default();
+        // The pool keeps statistics only of a migration that has succeeded.
+        let measured = |text| if self.record.is_some() { text } else { String::new() };
+        let total_ms = self
+            .record
+            .as_ref()
+            .map(|it| it.total_ms)
+            .or(self.ended_ms.checked_sub(self.started_ms).map(|ms| ms as f64));
         vec![
             MigrationId(self.id).to_string(),
             self.vm.clone(),
@@ -247,11 +278,11 @@ impl Object for v1::Migration {
             self.target.clone(),
             self.outcome.clone(),
             self.phase.clone(),
-            format!("{:.0} ms", record.total_ms),
-            format!("{:.1} ms", record.blackout_ms),
-            bytes(record.bytes_sent),
+            total_ms.map(|ms| format!("{ms:.0} ms")).unwrap_or_default(),
+            measured(format!("{:.1} ms", record.blackout_ms)),
+            measured(bytes(record.bytes_sent)),
             self.policy.clone(),
-            record.rounds.to_string(),
+            measured(record.rounds.to_string()),
             bytes(self.memory_bytes),
             match (record.memory_proved, record.memory_proved_fully) {
                 (true, true) => "yes",
@@ -307,6 +338,12 @@ mod tests {
             sentence(&v1::Migration { outcome: "done".into(), record: Some(record), ..Default::default() })
         };
         assert!(told(true).contains("memory verified") && told(false).contains("memory sample verified"));
+    }
+
+    #[test]
+    fn a_failed_migration_shows_its_duration_and_no_zero_statistics() {
+        let failed = v1::Migration { started_ms: 1000, ended_ms: 31_000, ..Default::default() };
+        assert_eq!(failed.cells()[6..9], ["30000 ms", "", ""]);
     }
 
     #[test]

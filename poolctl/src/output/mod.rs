@@ -91,6 +91,9 @@ impl<W: Write> Output<W> {
     pub fn show<T: Object>(&mut self, object: &T) -> Result<(), Failure> {
         self.print_stale_notice()?;
         let text = match self.format {
+            Format::Table if self.layout.is_terminal => {
+                vertical(fields(object).filter(|(it, _)| !T::TECHNICAL.contains(it)))
+            }
             Format::Table | Format::Wide => vertical(fields(object)),
             Format::Json => json(&one(object))?,
             Format::Yaml => yaml(&one(object))?,

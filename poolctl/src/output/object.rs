@@ -29,6 +29,10 @@ pub trait Object: Serialize {
     const WIDE: &'static [&'static str];
     /// Columns of `WIDE` that are appended to the default table if any object has a value in them.
     const WHEN_SET: &'static [&'static str] = &[];
+    /// Columns that a terminal gets only from `--columns` or `show -o wide`.
+    const TECHNICAL: &'static [&'static str] = &[];
+    /// Columns that are too long for a wide list on a terminal.
+    const LONG: &'static [&'static str] = &[];
     /// Returns the text that `-o name` prints.
     fn name(&self) -> String;
     /// Returns the object's table row: the cells for `COLUMNS`, followed by those for `WIDE`.

@@ -16,6 +16,8 @@ pub struct Layout {
     pub sort: Option<String>,
     /// The columns to print; empty selects those of the output format.
     pub columns: Vec<String>,
+    /// Whether a person reads the output. Scripts get every column, so that they can count them.
+    pub is_terminal: bool,
 }
 
 impl Layout {
@@ -39,8 +41,10 @@ impl Layout {
         let headings: Vec<&str> = headings::<T>().collect();
         let rows: Vec<Vec<String>> = items.iter().map(|item| cells(*item)).collect();
         let is_default = |&at: &usize| {
-            let is_in_use = T::WHEN_SET.contains(&headings[at]) && rows.iter().any(|row| row[at] != NONE);
-            at < T::COLUMNS.len() || format == Format::Wide || is_in_use
+            let is_in = |columns: &[&str]| columns.contains(&headings[at]);
+            let is_set = rows.iter().any(|row| row[at] != NONE);
+            let is_useful = !self.is_terminal || (is_set && !is_in(T::TECHNICAL) && !is_in(T::LONG));
+            at < T::COLUMNS.len() || (format == Format::Wide && is_useful) || (is_set && is_in(T::WHEN_SET))
         };
         let shown: Vec<usize> = match self.columns.as_slice() {
             [] => (0..headings.len()).filter(is_default).collect(),

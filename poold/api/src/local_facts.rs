@@ -39,7 +39,7 @@ pub struct LocalFacts {
     context: NodeContext,
     stores: Stores,
     supervisor: Supervisor,
-    meter: Meter,
+    pub(crate) meter: Meter,
 }
 
 /// Facts reported by each host. Hosts that did not answer are absent.

@@ -114,9 +114,12 @@ pub async fn watch_qemu(context: NodeContext) {
         let settings = context.qemu.clone();
         let checked =
             tokio::task::spawn_blocking(move || (ability.check(&settings).bounded(), ability)).await;
-        let Ok((qemu, same)) = checked else { return };
+        let Ok((mut qemu, same)) = checked else { return };
         ability = same;
         let (host, state) = (context.host, context.consensus.local());
+        if !state.has_feature(Feature::PcHardware) {
+            qemu.deprecated_types.clear();
+        }
         if state.has_feature(Feature::Q35) && state.hosts.get(&host).is_some_and(|known| known.qemu != qemu) {
             context.report(Command::Host(HostCommand::SetHostQemu { host, qemu })).await;
         }

@@ -89,6 +89,10 @@ impl PoolState {
         self.check_feature(command.feature())?;
         let settings = match command {
             Command::Vm(VmCommand::CreateVm(create)) => create.spec.level(),
+            Command::Backup(BackupCommand::Restored { vm: Some(vm), .. }) if vm.spec.level() > Some(6) => {
+                vm.spec.level()
+            }
+            Command::Vm(VmCommand::ImportVm { vm, .. }) if vm.spec.level() > Some(6) => vm.spec.level(),
             Command::Vm(VmCommand::ImportVm { vm, .. }) => vm.spec.pc.as_ref().map(|pc| pc.level()),
             Command::Template(
                 TemplateCommand::ImportTemplate { template, .. }

@@ -102,6 +102,7 @@ impl PoolState {
     pub fn without_host(&self, vm: &Vm) -> Rejection {
         let name = vm.name.clone();
         match (self.vm_state(vm), &vm.problem) {
+            (VmState::Importing, _) => VmRejection::Importing { vm: name }.into(),
             (VmState::Suspended, _) => VmRejection::Suspended { vm: name }.into(),
             // Return `HasFailed` only if the pool's feature level includes it, because older hosts can't decode it.
             (VmState::Failed, Some(problem)) if self.has_feature(Feature::NamedObstacles) => {
@@ -117,6 +118,7 @@ impl PoolState {
         let Some(placement) = vm.placement else {
             return match vm.problem {
                 _ if vm.is_suspended() => VmState::Suspended,
+                _ if vm.import.is_some() => VmState::Importing,
                 Some(_) => VmState::Failed,
                 None => VmState::Stopped,
             };

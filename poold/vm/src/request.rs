@@ -110,6 +110,8 @@ pub enum VmRequest {
     Container(Answer<Arc<Container>>),
     /// Snapshots all of the VM's disks at the same instant.
     SnapshotDisks(v1::SnapshotDisksRequest, Answer<v1::SnapshotDisksResponse>),
+    /// Replaces the options and firewall rules of the NICs.
+    SetNetworkPolicy(v1::NetworkPolicy, Reply),
 }
 
 impl VmRequest {
@@ -120,6 +122,7 @@ impl VmRequest {
             | Self::Resume(reply)
             | Self::StartOutgoing(_, reply)
             | Self::SetDevices(_, reply)
+            | Self::SetNetworkPolicy(_, reply)
             | Self::CommitProposed(_, reply)
             | Self::OfferHandover(_, reply)
             | Self::WithdrawMigration(_, reply)

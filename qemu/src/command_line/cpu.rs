@@ -3,7 +3,9 @@
 //! The base model is `qemu64`, as for Proxmox's x86-64-v2 and -v3 models. Only flags of QEMU 7.2 are used, so that every
 //! supported QEMU builds the same CPU. Newer features stay hidden.
 
+use super::Machine;
 use types::CpuFeatures;
+use types::cpu::ARCH_CAPABILITIES_RSBA;
 use types::pc::{Accelerator, GuestOs};
 
 /// QEMU's flags as `bit:name`, for each word of [`types::cpu::WORDS`]. Those of `qemu64` are left out.
@@ -70,11 +72,24 @@ pub(super) fn model(features: &CpuFeatures) -> String {
 }
 
 /// Returns the value of `-cpu`.
-pub(super) fn option(features: &CpuFeatures, os: GuestOs, accelerator: Accelerator) -> String {
+pub(super) fn option(machine: &Machine, accelerator: Accelerator) -> String {
+    let features = &machine.cpu;
     let cpu = match accelerator {
         Accelerator::Tcg => return EMULATED.to_owned(),
         Accelerator::Kvm if features.is_unknown() => "host,vmx=off,svm=off,pmu=off".to_owned(),
-        Accelerator::Kvm => format!("{},phys-bits={},enforce=on", model(features), features.address_bits),
+        Accelerator::Kvm => {
+            // KVM offers RSBA only on an affected host, and `enforce` would keep the guest from all others.
+            let has_rsba = machine.cpu_identity.is_some()
+                && features.later.arch_capabilities & ARCH_CAPABILITIES_RSBA != 0;
+            let check = if has_rsba { "rsba=on" } else { "enforce=on" };
+            let identity = machine.cpu_identity.as_ref().map(|it| format!(",{}", it.properties()));
+            format!(
+                "{},phys-bits={},{check}{}",
+                model(features),
+                features.address_bits,
+                identity.unwrap_or_default()
+            )
+        }
     };
-    if os == GuestOs::Windows { format!("{cpu},{HYPER_V}") } else { cpu }
+    if machine.os == GuestOs::Windows { format!("{cpu},{HYPER_V}") } else { cpu }
 }

@@ -2,6 +2,7 @@
 //!
 //! ```text
 //!  pcie.0 ─ 01 VGA · 03 USB · 04 balloon · 05 RNG · 06 virtio-mem · 07 sound · 08 PVSCSI · 09 LSI SAS · 0a–0c AHCI
+//!         ├ 0d virtio SCSI · 0e–0f bridges and 16–1d slots for [named NICs](super::nic_names)
 //!         ├ 02 bridge ─ 01–10 virtio disks · 11–18 NICs · 19 seed · 1a virtio-serial · 1b driver disk
 //!         └ 1f AHCI ─── ports 0–3 CDs · 5 seed
 //! ```
@@ -12,10 +13,11 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::num::NonZeroU16;
 use types::MacAddress;
-use types::pc::{DiskModel, DiskProfile, NicModel};
+use types::pc::{DiskModel, DiskProfile, NicModel, NicName};
 
 const FIRST_DISK_SLOT: u8 = 0x01;
 const FIRST_NIC_SLOT: u8 = 0x11;
+pub(super) const FIRST_NUMBERED_SLOT: u8 = 0x16;
 const AHCI_PORTS: u8 = 6;
 
 /// ID of the thread that serves all virtio disks of the modern profile.
@@ -66,7 +68,11 @@ pub(super) fn with(mut options: Value, more: Value) -> Value {
 }
 
 fn on_bridge(driver: &str, slot: u8) -> Value {
-    json!({ "driver": driver, "bus": "bridge", "addr": format!("{slot:#x}") })
+    on_bus(driver, "bridge", slot)
+}
+
+fn on_bus(driver: &str, bus: &str, slot: u8) -> Value {
+    json!({ "driver": driver, "bus": bus, "addr": format!("{slot:#x}") })
 }
 
 /// A disk as the guest sees it.
@@ -117,7 +123,7 @@ impl Disk {
     /// Returns whether QEMU migrates the disk's interrupted requests.
     #[must_use]
     pub fn repeats_requests(&self) -> bool {
-        matches!(self.model, DiskModel::Virtio | DiskModel::Sata)
+        matches!(self.model, DiskModel::Virtio | DiskModel::Sata | DiskModel::VirtioScsi)
     }
 
     /// Returns the controller that the disk needs, which several disks may share.
@@ -128,6 +134,9 @@ impl Disk {
             DiskModel::Sata => Some(format!("ahci,id=ahci{ahci},bus=pcie.0,addr={:#x}", 0xa + ahci)),
             DiskModel::Pvscsi => Some("pvscsi,id=pvscsi,bus=pcie.0,addr=0x8".to_owned()),
             DiskModel::LsiSas => Some("mptsas1068,id=sas,bus=pcie.0,addr=0x9".to_owned()),
+            DiskModel::VirtioScsi => {
+                Some("virtio-scsi-pci,id=scsi,num_queues=1,bus=pcie.0,addr=0xd".to_owned())
+            }
         }
     }
 
@@ -149,6 +158,10 @@ impl Disk {
             }
             DiskModel::Pvscsi => {
                 json!({ "driver": "scsi-hd", "bus": "pvscsi.0", "scsi-id": at, "rotation_rate": 1 })
+            }
+            // The disks are units of one target, as on Proxmox.
+            DiskModel::VirtioScsi => {
+                json!({ "driver": "scsi-hd", "bus": "scsi.0", "scsi-id": 0, "lun": at, "rotation_rate": 1 })
             }
             DiskModel::LsiSas => {
                 json!({
@@ -181,6 +194,8 @@ pub struct Nic {
     pub mtu: Option<NonZeroU16>,
     /// Only a NIC with a boot index has a boot ROM.
     pub boot_index: Option<u32>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub name: Option<NicName>,
 }
 
 impl Nic {
@@ -214,6 +229,26 @@ impl Nic {
             "id": self.id(), "netdev": self.netdev_id(), "mac": self.mac.to_string(), "romfile": rom,
             "host_mtu": mtu, "host_ufo": ufo, "bootindex": self.boot_index,
         });
-        with(on_bridge(driver, FIRST_NIC_SLOT + self.position), options)
+        let place = match self.name {
+            None => on_bridge(driver, FIRST_NIC_SLOT + self.position),
+            Some(NicName::Slot(_)) => on_bus(driver, "pcie.0", FIRST_NUMBERED_SLOT + self.position),
+            Some(NicName::Path { bus, device }) => on_bus(driver, &format!("nics{bus}"), device),
+        };
+        with(place, options)
     }
+}
+
+/// Returns the arguments that turn off the NIC offloads which newer machine types add. QEMU offers them only if the host's
+/// kernel has them, which prevents a migration to an older kernel, and a packet socket can't describe those for tunnels.
+#[must_use]
+pub fn without_newer_offloads(machine_type: &str) -> Vec<String> {
+    const ADDED: [([u32; 2], &str); 2] = [
+        ([8, 2], "host_uso guest_uso4 guest_uso6"),
+        ([10, 2], "host_tunnel host_tunnel_csum guest_tunnel guest_tunnel_csum"),
+    ];
+    let version =
+        || machine_type.trim_start_matches("pc-q35-").split('.').map_while(|it| it.parse::<u32>().ok());
+    let names =
+        ADDED.into_iter().filter(|(since, _)| version().ge(*since)).flat_map(|(_, names)| names.split(' '));
+    names.flat_map(|name| ["-global".to_owned(), format!("virtio-net-device.{name}=off")]).collect()
 }

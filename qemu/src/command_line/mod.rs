@@ -4,15 +4,21 @@
 //! and listens nowhere.
 
 mod cpu;
+mod cpu_identity;
 pub mod devices;
+pub mod nic_names;
 #[cfg(test)]
 mod tests;
+
+pub use cpu_identity::CpuIdentity;
 
 use devices::{Access, Disk, Nic, cdrom_id, cdrom_node, nbd_node, with};
 use serde_json::json;
 use std::collections::BTreeSet;
 use std::os::fd::RawFd;
-use types::pc::{Accelerator, BootDevice, DiskModel, DiskProfile, DisplayProtocol, GuestOs};
+use types::pc::{
+    Accelerator, BootDevice, DiskModel, DiskProfile, DisplayProtocol, GuestOs, SEED_HINT, SERIAL_OF_UUID,
+};
 use types::{ByteCount, CpuFeatures, MemoryPages};
 use uuid::Uuid;
 
@@ -20,6 +26,7 @@ use uuid::Uuid;
 pub const AGENT_PORT_ID: &str = "agent-port";
 /// ID of the device for memory hot-plug.
 pub const MEMORY_DEVICE_ID: &str = "hotplug-memory";
+
 /// Unit of memory hot-plug.
 pub const MEMORY_BLOCK_BYTES: u64 = 2 << 20;
 
@@ -29,6 +36,8 @@ pub struct Machine {
     pub machine_type: String,
     pub vcpus: u32,
     pub cpu: CpuFeatures,
+    /// `None` for that of `qemu64`.
+    pub cpu_identity: Option<CpuIdentity>,
     pub memory: ByteCount,
     /// Size of the region for memory hot-plug.
     pub hotplug_memory: ByteCount,
@@ -38,6 +47,8 @@ pub struct Machine {
     pub display: DisplayProtocol,
     pub boot: Vec<BootDevice>,
     pub uuid: [u8; 16],
+    /// The serial number in SMBIOS, or [`SERIAL_OF_UUID`].
+    pub serial_number: Option<String>,
     /// The VM generation ID.
     pub generation: [u8; 16],
     /// Time zone of the hardware clock, which QEMU takes from `TZ`; `None` for UTC.
@@ -96,6 +107,10 @@ pub struct Backends {
     pub cdroms: Vec<Option<RawFd>>,
     pub seed: Option<RawFd>,
     pub nics: Vec<NicBackend>,
+    /// See [`nic_names::bus_count`].
+    pub nic_buses: Option<u8>,
+    /// See [`nic_names::slot_table`].
+    pub slot_table: Option<RawFd>,
 }
 
 /// Whether QEMU boots the guest or waits for its state.
@@ -125,11 +140,13 @@ pub fn arguments(
         line.add("-incoming", "defer");
     }
     line.board(machine, accelerator);
+    line.buses(backends);
     line.memory(machine, accelerator);
     line.firmware(machine, backends);
     line.ports(backends);
     line.screen(machine, backends);
     line.storage(machine, backends);
+    line.serial_number(machine, backends);
     for NicBackend { nic, tap, rom } in &backends.nics {
         line.add("-netdev", nic.netdev(&tap.to_string()));
         line.add("-device", nic.device(&rom.map(path).unwrap_or_default()));
@@ -164,7 +181,7 @@ impl Line {
             format!("{machine_type},smm={smm},hpet=off,vmport=off,dump-guest-core=off,mem-merge=off"),
         );
         self.add("-accel", accelerator);
-        self.add("-cpu", cpu::option(&machine.cpu, machine.os, accelerator));
+        self.add("-cpu", cpu::option(machine, accelerator));
         // Desktop editions of Windows use at most two sockets.
         self.add("-smp", format!("{vcpus},sockets=1,cores={vcpus},threads=1"));
         self.add("-uuid", Uuid::from_bytes(machine.uuid));
@@ -177,7 +194,13 @@ impl Line {
         self.add("-global", "ICH9-LPC.disable_s3=1");
         self.add("-global", "ICH9-LPC.disable_s4=1");
         self.add("-device", format!("vmgenid,guid={}", Uuid::from_bytes(machine.generation)));
-        self.add("-device", "pcie-pci-bridge,id=bridge,bus=pcie.0,addr=0x2");
+    }
+
+    fn buses(&mut self, backends: &Backends) {
+        nic_names::bridges(backends.nic_buses).for_each(|bridge| self.add("-device", bridge));
+        if let Some(table) = backends.slot_table {
+            self.add("-acpitable", format!("sig=SSDT,data={}", path(table)));
+        }
         self.add("-device", "virtio-rng-pci,bus=pcie.0,addr=0x5");
     }
 
@@ -242,6 +265,20 @@ impl Line {
         }
     }
 
+    fn serial_number(&mut self, machine: &Machine, backends: &Backends) {
+        let mut serial = match machine.serial_number.as_deref() {
+            None => return,
+            Some(SERIAL_OF_UUID) => Uuid::from_bytes(machine.uuid).to_string(),
+            Some(text) => text.replace(',', ",,"),
+        };
+        // cloud-init turns itself off unless it sees the seed early, when only the driver of the boot disk may be loaded.
+        let sees_seed = backends.disks.first().is_some_and(|(disk, _)| disk.model == DiskModel::Virtio);
+        if backends.seed.is_some() && machine.os != GuestOs::Windows && !sees_seed {
+            serial = format!("{serial} {SEED_HINT}");
+        }
+        self.add("-smbios", format!("type=1,serial={serial}"));
+    }
+
     fn ports(&mut self, backends: &Backends) {
         self.socket("serial", backends.serial);
         self.add("-device", "isa-serial,chardev=serial");
@@ -300,7 +337,9 @@ impl Line {
         let is_windows = machine.os == GuestOs::Windows;
         if let Some(seed) = backends.seed {
             self.nbd("seed", seed, Access::ReadOnly);
-            self.add("-smbios", "type=1,serial=ds=nocloud-disk");
+            if machine.serial_number.is_none() {
+                self.add("-smbios", format!("type=1,serial={SEED_HINT}"));
+            }
             // Windows has no virtio driver of its own, and Linux cloud kernels have none for AHCI.
             let device = if is_windows {
                 "ide-cd,bus=ide.5"

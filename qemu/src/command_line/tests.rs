@@ -15,7 +15,11 @@ fn disk(position: u8, model: DiskModel) -> (Disk, RawFd) {
 
 fn nic(model: NicModel, rom: Option<RawFd>) -> NicBackend {
     let (mac, mtu) = (MacAddress([2, 0, 0, 0, 0, 1]), 9000.try_into().ok());
-    NicBackend { nic: Nic { position: 0, model, mac, mtu, boot_index: rom.map(|_| 300) }, tap: 12, rom }
+    NicBackend {
+        nic: Nic { position: 0, model, mac, mtu, boot_index: rom.map(|_| 300), name: None },
+        tap: 12,
+        rom,
+    }
 }
 
 fn windows() -> (Machine, Backends) {
@@ -24,6 +28,7 @@ fn windows() -> (Machine, Backends) {
         machine_type: MACHINE_TYPE_DEFAULT.to_owned(),
         vcpus: 4,
         cpu: CpuProfile::Level2Aes.resolve(&host, &host),
+        cpu_identity: None,
         memory: ByteCount(8 << 30),
         hotplug_memory: ByteCount(0),
         pages: MemoryPages::Small,
@@ -32,6 +37,7 @@ fn windows() -> (Machine, Backends) {
         display: DisplayProtocol::Vnc,
         boot: vec![BootDevice::Disk, BootDevice::Cdrom],
         uuid: [1; 16],
+        serial_number: None,
         generation: [2; 16],
         timezone: Some("Europe/Berlin".to_owned()),
         disk_profile: DiskProfile::Legacy,
@@ -47,6 +53,8 @@ fn windows() -> (Machine, Backends) {
         disks: vec![disk(0, DiskModel::Sata)],
         cdroms: vec![Some(10), None],
         seed: Some(11),
+        nic_buses: None,
+        slot_table: None,
         nics: vec![nic(NicModel::E1000e, None)],
     };
     (machine, backends)
@@ -100,23 +108,29 @@ fn modern_disks_get_the_recorded_options() {
     assert_recorded("modern-disks", &[modern.join("\n")]);
 }
 
-/// Returns the CPUID words that QEMU derives from our flags for `mask`, including those that it can't emulate.
-fn words_of_qemu(mask: u32) -> [u64; CPU_WORDS] {
-    let model = cpu::model(&CpuFeatures { words: [mask; CPU_WORDS], ..CpuFeatures::default() });
+/// Returns properties of the CPU that QEMU builds for a value of `-cpu`.
+fn properties_of_qemu(model: &str, names: &[&str]) -> Vec<Value> {
     let mut command = skip::command("qemu-system-x86_64");
-    command.args(["-S", "-nodefaults", "-display", "none", "-qmp", "stdio", "-cpu", &model]);
+    command.args(["-S", "-nodefaults", "-display", "none", "-qmp", "stdio", "-cpu", model]);
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut qemu = command.spawn().expect("install qemu-system-x86");
     let path = "/machine/unattached/device[0]";
     let get = |property| json!({ "execute": "qom-get", "arguments": { "path": path, "property": property } });
     let (first, last) = (json!({ "execute": "qmp_capabilities" }), json!({ "execute": "quit" }));
     let mut input = qemu.stdin.take().unwrap();
-    writeln!(input, "{first}{}{}{last}", get("feature-words"), get("filtered-features")).unwrap();
+    writeln!(input, "{first}{}{last}", names.iter().map(|name| get(name).to_string()).collect::<String>())
+        .unwrap();
     let output = qemu.wait_with_output().unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     let replies = serde_json::Deserializer::from_slice(&output.stdout).into_iter::<Value>();
-    let reported: Vec<Value> =
-        replies.filter_map(|reply| reply.unwrap()["return"].as_array().cloned()).flatten().collect();
+    replies.filter_map(|reply| reply.unwrap().get("return").cloned()).filter(|it| !it.is_object()).collect()
+}
+
+/// Returns the CPUID words that QEMU derives from our flags for `mask`, including those that it can't emulate.
+fn words_of_qemu(mask: u32) -> [u64; CPU_WORDS] {
+    let model = cpu::model(&CpuFeatures { words: [mask; CPU_WORDS], ..CpuFeatures::default() });
+    let lists = properties_of_qemu(&model, &["feature-words", "filtered-features"]);
+    let reported: Vec<Value> = lists.iter().flat_map(|list| list.as_array().unwrap().clone()).collect();
     WORDS.map(|word| {
         let is_word = |it: &&Value| {
             it["cpuid-input-eax"] == word.leaf
@@ -139,4 +153,64 @@ fn qemu_sets_the_bit_that_each_cpu_flag_stands_for() {
             assert_eq!(words[at], base[at] | all[at] & u64::from(mask), "{:?}, mask {mask:#x}", WORDS[at]);
         }
     }
+}
+
+/// Returns the identity that QEMU gives a guest in a cluster with RSBA, for which it does not enforce the features.
+fn identity_in_qemu(identity: CpuIdentity) -> Vec<String> {
+    let mut machine = Machine { cpu_identity: Some(identity), os: GuestOs::Linux, ..windows().0 };
+    machine.cpu.later.arch_capabilities = 1 << 2;
+    let values = properties_of_qemu(
+        &cpu::option(&machine, Accelerator::Kvm),
+        &["vendor", "family", "model", "stepping", "model-id"],
+    );
+    values.iter().map(|it| it.to_string().trim_matches('"').to_owned()).collect()
+}
+
+#[test]
+fn a_guest_gets_the_identity_that_linux_reports_for_the_host() {
+    let info = std::fs::read_to_string("/proc/cpuinfo").unwrap();
+    let value = |key| {
+        info.lines()
+            .filter_map(|line| line.split_once(':'))
+            .find(|it| it.0.trim() == key)
+            .unwrap()
+            .1
+            .trim()
+            .replace(',', "")
+    };
+    assert_eq!(
+        identity_in_qemu(CpuIdentity::of_this_host()),
+        ["vendor_id", "cpu family", "model", "stepping", "model name"].map(value)
+    );
+}
+
+#[test]
+fn an_extended_family_is_decoded_and_a_name_sets_no_property() {
+    let genoa =
+        CpuIdentity { vendor: "AuthenticAMD".into(), signature: 0x00a1_0f11, name: "EPYC,family=6".into() };
+    assert_eq!(identity_in_qemu(genoa), ["AuthenticAMD", "25", "17", "1", "EPYCfamily=6"]);
+}
+
+#[test]
+fn the_serial_number_names_the_seed_only_if_cloud_init_may_miss_it() {
+    let (machine, backends) = windows();
+    for (os, model, serial, expected) in [
+        (GuestOs::Windows, DiskModel::Sata, "uuid", "01010101-0101-0101-0101-010101010101"),
+        (GuestOs::Linux, DiskModel::Virtio, "a,sku=b", "a,,sku=b"),
+        (GuestOs::Linux, DiskModel::VirtioScsi, "a", "a ds=nocloud-disk"),
+    ] {
+        let machine = Machine { os, serial_number: Some(serial.into()), ..machine.clone() };
+        let backends = Backends { disks: vec![disk(0, model)], ..backends.clone() };
+        let line = arguments(&machine, &backends, Accelerator::Kvm, Start::Boot);
+        assert_eq!(
+            Vec::from_iter(line.iter().filter_map(|it| it.strip_prefix("type=1,serial="))),
+            [expected]
+        );
+    }
+}
+
+#[test]
+fn only_the_offloads_that_a_machine_type_has_are_turned_off() {
+    let count = |version| devices::without_newer_offloads(&format!("pc-q35-{version}")).len() / 2;
+    assert_eq!(["7.2", "8.2", "10.0", "11.1", "rhel9.2.0"].map(count), [0, 3, 3, 7, 0]);
 }

@@ -51,6 +51,7 @@ pub struct Qemu {
     pub version: String,
     /// The versioned q35 machine types.
     pub machine_types: BTreeSet<String>,
+    pub deprecated_types: BTreeSet<String>,
     pub spice: bool,
 }
 
@@ -87,7 +88,10 @@ fn parse_qemu(program: &Path, output: &str) -> Result<Qemu, ProbeError> {
     check_version(program, &version, QEMU_VERSION_MIN)?;
     let machine_types = names("machines")?.filter(|name| is_machine_type(name)).map(str::to_owned).collect();
     let spice = names("chardevs")?.any(|name| name == "chardev-spicevmc");
-    Ok(Qemu { version, machine_types, spice })
+    let deprecated =
+        reply("machines")?.as_array().into_iter().flatten().filter(|it| it["deprecated"] == true);
+    let deprecated_types = deprecated.filter_map(|it| it["name"].as_str()).map(str::to_owned).collect();
+    Ok(Qemu { version, machine_types, deprecated_types, spice })
 }
 
 /// Checks the version of swtpm, and finds its TPM library. Blocks.

@@ -32,6 +32,8 @@ commands! {
     "add_client" => AddClient { protocol: &'static str, fdname: String, skipauth: bool } -> Empty;
     "set_password" => SetPassword { protocol: &'static str, password: String } -> Empty;
     "qom-set" => QomSet { path: &'static str, property: &'static str, value: u64 } -> Empty;
+    "qom-get" => QomGet { path: &'static str, property: &'static str } -> Value;
+    "human-monitor-command" => MonitorCommand { command_line: String } -> String;
     "device_add" => DeviceAdd { #[serde(flatten)] options: Value } -> Empty;
     "device_del" => DeviceDel { id: String } -> Empty;
     "netdev_add" => NetdevAdd { #[serde(flatten)] options: Value } -> Empty;

@@ -15,6 +15,8 @@ pub enum Image {
     Postgres,
     /// A whole Debian that runs nginx. Its root archive has systemd and Podman.
     Systemd,
+    /// dnsmasq, keepalived, Redis, memcached and psql.
+    Services,
 }
 
 impl Image {
@@ -24,6 +26,7 @@ impl Image {
         match self {
             Self::Busybox => "busybox",
             Self::Nginx => "nginx",
+            Self::Services => "services",
             Self::Postgres => "postgres",
             Self::Systemd => "systemd",
         }

@@ -39,7 +39,7 @@ pub fn build(name: &'static str) -> Result<PathBuf> {
 pub fn tools_of(name: &str) -> &'static str {
     match name {
         "guest" => "mksquashfs depmod lz4",
-        "busybox" | "nginx" | "postgres" => "umoci skopeo",
+        "busybox" | "nginx" | "postgres" | "services" => "umoci skopeo",
         "systemd" => "umoci skopeo mmdebstrap mke2fs",
         "small-kernel" => "make flex bison bc xz /usr/include/libelf.h",
         "debian" | "installer" | "kubernetes" => "mmdebstrap mke2fs sfdisk mcopy xorriso dpkg-scanpackages",

@@ -419,7 +419,10 @@ impl Pool {
     /// Fails if the network or disk setup fails.
     pub fn prepare_host(&mut self) -> Result<&Host> {
         let index = self.hosts.len();
-        let address = self.fabric.add_host(index)?;
+        let mut address = self.fabric.add_host(index)?;
+        if self.settings.network == Network::NamespacesIpv6 {
+            address = self.fabric.add_ipv6(index)?;
+        }
         let ethernet = self.settings.ethernet;
         ethernet.iter().try_for_each(|ethernet| ethernet.configure(&self.fabric, index))?;
         let name = format!("h{}", index + 1);

@@ -5,6 +5,7 @@ mod admin;
 mod appliances;
 mod automation;
 mod container_images;
+mod descriptors;
 mod host;
 mod q35_imports;
 mod volume;

@@ -43,7 +43,8 @@ fn a_windows_disk_gets_the_q35_machine_on_every_way_into_the_pool() -> Result<()
     write_windows_disk(&pool)?;
     let why = "--machine q35 --os windows --firmware bios --disk-model sata --nic-model e1000e`: the disk has Windows";
     noted(&pool, "template import golden windows.raw", why)?;
-    run(&pool, "vm create clone --from golden --no-start")?.ok()?;
+    noted(&pool, "vm create clone --from golden --no-start", "set --timezone")?;
+    noted(&pool, "vm create named --from golden --no-start --user administrator", "cloudbase-init ignores")?;
     ensure!(pool.json(&["vm", "show", "clone"])?["pc"]["disk_model"] == "sata");
     run(&pool, "template import golden windows.raw --disk-model virtio")?.ok()?;
     let pc = &noted(&pool, "vm create fast --from golden --no-start", "")?["pc"];
@@ -52,13 +53,24 @@ fn a_windows_disk_gets_the_q35_machine_on_every_way_into_the_pool() -> Result<()
     let uuid =
         noted(&pool, "vm create desk --disk system --vcpus 1 --memory 64MiB", why)?["pc"]["uuid"].clone();
 
-    run(&pool, "vm set desk --firmware uefi --secure-boot --disk-model pvscsi")?.ok()?;
+    noted(
+        &pool,
+        "vm set desk --firmware uefi --secure-boot --disk-model pvscsi",
+        "--disk-model system=sata",
+    )?;
     noted(&pool, "vm export desk desk.ova --keep-macs", "nor the TPM")?;
     let copy = &noted(&pool, "vm import desk.ova --name copy", "gets a new UUID")?["pc"];
     ensure!(copy["secure_boot"] == true && copy["disk_model"] == "sata" && copy["uuid"] != uuid, "{copy}");
     run(&pool, "vm delete desk")?.ok()?;
     let same = &noted(&pool, "vm import desk.ova --keep-models", "BitLocker")?["pc"];
     ensure!(same["tpm"] == true && same["disk_model"] == "pvscsi" && same["uuid"] == uuid, "{same}");
+    ensure!(same["disk_models"]["desk-disk"] == "sata", "{same}");
+    ensure!(!run(&pool, "vm set desk --timezone UTC --serial-number A1")?.ok()?.stderr.contains("clock"));
+    refused(&pool, "vm set desk --serial-number Ä1", "printable ASCII")?;
+    run(&pool, "vm clone desk twin")?.ok()?;
+    ensure!(
+        pool.vm("twin")?["pc"]["serial_number"] == "uuid" && pool.vm("desk")?["pc"]["serial_number"] == "A1"
+    );
 
     ensure!(run(&pool, "firmware import")?.ok()?.stdout.contains("already has this firmware"));
     refused(&pool, "firmware import --vars windows.raw", "not a UEFI variable store")?;

@@ -177,7 +177,8 @@ fn freed_memory(guest: &mut Guest) -> Result<f64> {
 
 /// Hot-plugs and hot-unplugs a NIC.
 fn hotplug_nic(guest: &mut Guest) -> Result<()> {
-    let config = NetConfig { mac: MAC, addressing: None, ipv6: Ipv6Use::Off, mtu: None };
+    let config =
+        NetConfig { mac: MAC, addressing: None, ipv6: Ipv6Use::Off, mtu: None, filter: Default::default() };
     guest.machine.plug_nic(0, config, tap()?)?;
     guest.command(&format!("until grep -q {MAC} /sys/class/net/*/address; do usleep 10000; done"))?;
     guest.machine.request_unplug(DevicePosition::Nic(0))?;

@@ -20,7 +20,7 @@ const TABLE: GuestAddress = GuestAddress(0xf_0020);
 ///
 /// The suffix keeps the serial from being read as settings. Plain `ds=nocloud` also means `dsmode=local`, which runs user data before the
 /// network is up. `ds=nocloud-net` is deprecated, and Alpine's tiny-cloud skips the seed disk after `ds=nocloud;…`.
-pub const SERIAL: &str = "ds=nocloud-disk";
+pub const SERIAL: &str = types::pc::SEED_HINT;
 
 const VENDOR: &str = "pool";
 const PRODUCT: &str = "virtual machine";

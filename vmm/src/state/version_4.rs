@@ -74,6 +74,9 @@ pub fn write(state: &MachineState, bytes: Vec<u8>) -> Result<Vec<u8>, StateError
             DeviceState::NetWithMtu { .. } => {
                 return Err(StateError::TooOld { what: "a NIC that reports its MTU".to_owned() });
             }
+            DeviceState::NetWithFirewall { .. } => {
+                return Err(StateError::TooOld { what: "a firewall".to_owned() });
+            }
             DeviceState::Seed(_) => return Err(StateError::TooOld { what: "a seed disk".to_owned() }),
             DeviceState::Port(_) => {
                 return Err(StateError::TooOld { what: "a port for its guest agent".to_owned() });

@@ -58,6 +58,12 @@ pub enum DeviceState {
         /// MTU in bytes. The guest reads it only once, so it must stay the same on every host.
         mtu: std::num::NonZeroU16,
     },
+    /// A NIC with firewall rules, which exist only from feature level 7.
+    NetWithFirewall {
+        nic: NetState,
+        mtu: Option<std::num::NonZeroU16>,
+        connections: Bytes,
+    },
 }
 
 /// Saved state of the virtio-mem device.

@@ -210,9 +210,16 @@ pub fn nic_with_mtu(memory: &Memory, mtu: u16) -> MmioTransport {
         gateway: None,
         dns: Vec::new(),
         host_name: "card".to_owned(),
+        domain: String::new(),
     };
     let (mac, ipv6) = (MacAddress([2, 0, 0, 0, 0, 1]), Ipv6Use::Lan);
-    let config = NetConfig { mac, addressing: Some(addressing), ipv6, mtu: mtu.try_into().ok() };
+    let config = NetConfig {
+        mac,
+        addressing: Some(addressing),
+        ipv6,
+        mtu: mtu.try_into().ok(),
+        filter: Default::default(),
+    };
     let tap = Tap::new(tap.into()).unwrap();
     let device = NetDevice::new(Arc::new(memory.ram().clone()), interrupt.clone(), config, tap, fd());
     device.set_link(LinkState::Up);

@@ -9,9 +9,11 @@ mod control;
 mod disk;
 mod environment;
 mod guest;
+mod import;
 mod life;
 mod memory;
 mod migrate;
+mod network;
 mod q35;
 mod qemu;
 mod report;
@@ -37,10 +39,14 @@ pub enum Bench {
     Contention(contention::Options),
     /// The control plane of three local hosts, compared with its performance targets
     Control(control::Options),
+    /// Imports from a pipe and from NBD, compared with nbdcopy, and the downtime of a warm import from libvirt
+    Import(import::Options),
     /// Time to start a VM from a template, compared with qemu's tools
     Life(life::Options),
     /// Live migration, compared with Debian's qemu running the same guest
     Migrate(migrate::Options),
+    /// Guest NICs, the firewall and private networks, compared with qemu and with tunnels that are set up by hand
+    Network,
     /// Start, disk reads and live migration of a q35 VM, compared with plain qemu
     Q35(q35::Options),
     /// The block store through NBD, compared with the bare disk and nbdkit
@@ -59,8 +65,10 @@ impl Bench {
             Self::Containers(options) => containers::run(options, environment),
             Self::Contention(options) => contention::run(options, environment),
             Self::Control(options) => control::run(options, environment),
+            Self::Import(options) => import::run(options, environment),
             Self::Life(options) => life::run(options, environment),
             Self::Migrate(options) => migrate::run(options, environment),
+            Self::Network => network::run(environment),
             Self::Q35(options) => q35::run(options, environment),
             Self::Storage(options) => storage::run(options, environment),
             Self::Vmm(options) => vmm::run(options, environment),

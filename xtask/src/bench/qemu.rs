@@ -78,6 +78,9 @@ pub fn machine_arguments(machine: Machine) -> Vec<&'static str> {
     arguments.extend(["-machine", "q35,smm=off,hpet=off,vmport=off", "-display", "none"]);
     if machine == Machine::Q35(Accelerator::Tcg) {
         arguments.extend(["-cpu", "qemu64,-svm,+ssse3,+sse4.1,+sse4.2,+popcnt,+aes,+pclmulqdq,+rdrand"]);
+    } else {
+        // The default model lacks features that the pool's guests use, such as fast string copies.
+        arguments.extend(["-cpu", "host"]);
     }
     let devices = [
         "VGA,addr=0x1",

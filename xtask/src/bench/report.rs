@@ -58,6 +58,16 @@ impl Report {
     }
 }
 
+/// Repeats a measurement of several values, prints each run, and returns the median of each value.
+pub fn medians<const N: usize>(
+    runs: usize,
+    mut run: impl FnMut() -> anyhow::Result<[f64; N]>,
+) -> anyhow::Result<[f64; N]> {
+    let runs =
+        (0..runs).map(|_| run().inspect(|it| println!("{it:.3?}"))).collect::<anyhow::Result<Vec<_>>>()?;
+    Ok(std::array::from_fn(|at| quantile(runs.iter().map(|run| run[at]).collect(), 0.5)))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

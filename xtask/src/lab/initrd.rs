@@ -41,6 +41,8 @@ const LAB_MODULES: [&str; 15] = [
     "nft_reject_ipv4",
 ];
 
+/// Kernel modules for private networks.
+const OVERLAY_MODULES: [&str; 3] = ["vxlan", "wireguard", "nft_fib_ipv4"];
 /// Kernel modules of the Linux guest: its device drivers and the file system of its seed disk.
 pub const GUEST_MODULES: [&str; 10] = [
     "virtio_mmio",
@@ -67,7 +69,7 @@ const VMM_TEST_TOOLS: [&str; 1] = ["mke2fs"];
 const LOGIN_TOOLS: [&str; 2] = ["ssh", "ssh-keygen"];
 
 /// Contents of /etc/passwd; SSH requires the current user to have a name.
-const USERS: &[u8] = b"root:x:0:0:root:/root:/bin/sh\n";
+const USERS: &[u8] = b"root:x:0:0:root:/root:/bin/sh\nnobody:x:65534:65534::/:/bin/false\n";
 
 /// Debian tools that the end-to-end tests run.
 const TEST_TOOLS: [&str; 2] = ["qemu-io", "nbdcopy"];
@@ -110,7 +112,12 @@ impl Contents<'_> {
         }
         archive.character_device("dev/console", 5, 1)?;
         pack_busybox(&mut archive, include_str!("init.sh"))?;
-        pack_modules(&mut archive, self.kernel, &LAB_MODULES)?;
+        let overlay = OVERLAY_MODULES.iter().filter(|_| self.needs(Need::Overlay));
+        pack_modules(
+            &mut archive,
+            self.kernel,
+            &LAB_MODULES.iter().chain(overlay).copied().collect::<Vec<_>>(),
+        )?;
         self.pack_programs(&mut archive, cache)?;
         self.pack_container_files(&mut archive)?;
         archive.copy("lab/target/guests/x86_64-unknown-linux-gnu/release/probe", &::tests::build_probe()?)?;
@@ -163,6 +170,7 @@ impl Contents<'_> {
             (&TEST_TOOLS, Need::Tests),
             (&QEMU, Need::Qemu),
             (&["crun"], Need::Crun),
+            (&["bridge", "dnsmasq", "wg", "iperf3"], Need::Overlay),
         ];
         let needed = tools.iter().filter(|(_, need)| self.needs(*need)).flat_map(|(tools, _)| *tools);
         for tool in needed.chain(&VMM_TEST_TOOLS) {

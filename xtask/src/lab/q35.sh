@@ -33,6 +33,8 @@ poolctl vm create guest --os windows --firmware bios --disk-model virtio --disk-
 poolctl vm start guest --host h1
 wait_output "GUEST ready"
 in_guest 'grep hyperv /sys/devices/system/clocksource/*/current_clocksource && test -c /dev/tpm0'
+identity="grep -m3 -E '^(cpu family|model)' /proc/cpuinfo | md5sum"
+in_guest "$identity | grep $(eval "$identity" | cut -c-32)"
 in_guest 'head -c 4194304 /dev/urandom | tee /tmp/data > /dev/vda && sync && md5sum /tmp/data > /tmp/sum'
 for host in h2 h1; do
     poolctl vm migrate guest --to $host --policy must-finish

@@ -31,6 +31,8 @@ pub enum Need {
     Built(&'static str, &'static str),
     /// crun, as a reference for benchmarks.
     Crun,
+    /// The modules and programs of private networks.
+    Overlay,
 }
 
 /// A test or benchmark that runs inside the lab machine.
@@ -82,7 +84,7 @@ const SMALL_KERNEL_NEEDS: &[Need] = &[
 ];
 
 /// All lab scenarios, in the order in which they run.
-pub static SCENARIOS: [Scenario; 31] = [
+pub static SCENARIOS: [Scenario; 34] = [
     Scenario {
         name: "machine",
         about: "the VMM's tests, with the probe guest on the lab's KVM",
@@ -180,6 +182,37 @@ pub static SCENARIOS: [Scenario; 31] = [
         ],
         script: "exec /lab/target/debug/xtask containers system",
         ..SCENARIO
+    },
+    Scenario {
+        name: "networks",
+        about: "an encrypted private network with the built-in engine: forwards, firewall, migration, drain and suspend",
+        seconds: 900,
+        needs: &[Need::Pool, Need::Tests, Need::Overlay],
+        script: "exec /lab/bin/test-runner /lab/target/debug/deps/tests-with_vms --nocapture --test-threads 1 private::streams",
+        ..SCENARIO
+    },
+    Scenario {
+        name: "tunnels",
+        about: "WireGuard between hosts: IPv6, a new key, a failed link and a removed host",
+        seconds: 900,
+        needs: &[Need::Pool, Need::Tests, Need::Overlay],
+        script: "exec /lab/bin/test-runner /lab/target/debug/deps/tests-with_vms --nocapture --test-threads 1 --include-ignored private::tunnels",
+        ..SCENARIO
+    },
+    Scenario {
+        name: "network-bench",
+        about: "`cargo xtask bench network` with the built-in engine and WireGuard",
+        seconds: 2400,
+        usual: false,
+        needs: &[
+            Need::Pool,
+            Need::Overlay,
+            Need::Q35,
+            Need::Built("iperf", "linux"),
+            Need::Built("iperf", "initrd"),
+        ],
+        // The lab has the programs of either profile in the directory of the debug build.
+        script: "PATH=$PATH:/usr/bin exec /lab/target/debug/xtask bench network --dev",
     },
     Scenario {
         name: "pool-long",

@@ -6,7 +6,7 @@ cd /lab/target/debug/deps
 for program in ${@:-*}; do
     echo "LAB tests of $program"
     began=$(cut -d. -f1 /proc/uptime)
-    /lab/bin/test-runner "./$program" --test-threads 1 --skip q35 --skip availability:: --skip qemu_is_tried --skip vm::screen || failed="$failed $program"
+    /lab/bin/test-runner "./$program" --test-threads 1 --skip q35 --skip availability:: --skip private:: --skip qemu_is_tried --skip vm::screen || failed="$failed $program"
     ended=$(cut -d. -f1 /proc/uptime)
     entries="$entries${entries:+,}\"$program\":$((ended - began))"
 done

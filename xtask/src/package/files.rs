@@ -54,9 +54,9 @@ pub const PACKAGES: [Package; 3] = [
         debian: "poold/dist/debian",
         // mke2fs turns container images into disks.
         depends: &["e2fsprogs"],
-        // nftables is needed for NAT networks, gpgv verifies distributors' images, and poolctl is the command-line
+        // The first four serve NAT and private networks, gpgv verifies distributors' images, and poolctl is the command-line
         // client. Backup plans need tzdata, and S3 targets need ca-certificates.
-        recommends: "nftables, gpgv, poolctl, poold-guest, qemu-system-x86 (>= 1:7.2), ovmf, swtpm (>= 0.7), tzdata, ca-certificates",
+        recommends: "nftables, iproute2, dnsmasq-base, wireguard-tools, gpgv, poolctl, poold-guest, qemu-system-x86 (>= 1:7.2), ovmf, swtpm (>= 0.7), tzdata, ca-certificates",
         // restic restores backups without a pool.
         suggests: "restic",
         summary: "daemon for a pool of virtual machines",

@@ -40,6 +40,10 @@ const END_TO_END: [&str; 2] = [lab::WITHOUT_KVM, "with_vms"];
 
 /// Filter for the end-to-end tests that run third-party systems on q35.
 const SYSTEMS: &str = "q35_systems::";
+/// The tests of private networks and of applications on them.
+const PRIVATE: &str = "private::";
+/// The imports of a running guest over ssh.
+const WARM_IMPORTS: &str = "warm_import::";
 
 /// Filter for the tests of the programs' memory use.
 const FOOTPRINT: &str = "host::footprint::";
@@ -79,7 +83,7 @@ const UNIT_TOOLS: &[&str] = &[
     DISK_TOOLS,
     IMAGE_TOOLS,
     Q35,
-    "qemu-img bsdtar xorriso grub-emu gpg-agent gpgv tinyproxy /bin/busybox",
+    "qemu-img nbdkit python3 bsdtar xorriso grub-emu gpg-agent gpgv tinyproxy /bin/busybox",
     "mmdebstrap restic garage jq /usr/share/zoneinfo/Europe/Berlin",
 ];
 
@@ -90,7 +94,7 @@ const END_TO_END_TOOLS: &[&str] = &[
     IMAGE_TOOLS,
     Q35,
     "curl jq tinyproxy /usr/bin/ansible-inventory /usr/lib/python3/dist-packages/aiosmtpd",
-    "nbdinfo qemu-img fio mkfs.ext4 sfdisk bsdtar xorriso /bin/busybox",
+    "nbdinfo nbdkit python3 qemu-img fio mkfs.ext4 sfdisk bsdtar xorriso /bin/busybox",
     "restic garage /usr/share/zoneinfo/Europe/Berlin",
 ];
 
@@ -174,6 +178,20 @@ static STEPS: &[Step] = &[
         .needs(TESTS)
         .tools(&["virtualenv minio rclone ntfy grpcurl"])
         .long(),
+    Step::new("long-networks", "routers under faults, appliances and Compose applications", || {
+        machine::prepare_recipe("guest")?;
+        suites::end_to_end(&END_TO_END, &["--ignored", PRIVATE])
+    })
+    .needs(TESTS)
+    .tools(END_TO_END_TOOLS)
+    .long(),
+    Step::new("long-imports", "warm imports from libvirt, with each side killed", || {
+        machine::prepare_hypervisor()?;
+        suites::end_to_end(&END_TO_END, &["--ignored", WARM_IMPORTS])
+    })
+    .needs(TESTS)
+    .tools(END_TO_END_TOOLS)
+    .long(),
     Step::new("long-footprint", "the memory of the release programs", long_footprint)
         .needs(PROGRAMS)
         .only_with_kvm()
@@ -206,9 +224,13 @@ static STEPS: &[Step] = &[
     Step::new("long-packages", "the packages in a clean Debian", || package::at_length(&programs()))
         .needs(PROGRAMS)
         .long(),
-    Step::new("long-browser", "all journeys through the web console", || {
+    Step::new("long-browser", "all journeys through the web console", || web::visit_at_length(&programs()))
+        .tools(BROWSER_TOOLS)
+        .needs(PROGRAMS)
+        .long(),
+    Step::new("long-browser-containers", "containers in the web console, on emulated CPUs", || {
         ["guest", "busybox"].into_iter().try_for_each(machine::prepare_recipe)?;
-        web::visit_at_length(&programs())
+        web::visit_containers(&programs())
     })
     .tools(BROWSER_TOOLS)
     .needs(PROGRAMS)
@@ -233,9 +255,9 @@ static STEPS: &[Step] = &[
     .needs(PROGRAMS)
     .long(),
     Step::new("long-chaos-redundant", "a campaign against links, zones and daemons", || {
-        chaos(&["--redundant", "--vms", "1", "--q35-vms", "1", "--minutes", "10"])
+        chaos(&["--redundant", "--routers", "--vms", "1", "--q35-vms", "1", "--minutes", "10"])
     })
-    .tools(&[Q35])
+    .tools(&[Q35, NETWORK_TOOLS])
     .needs(PROGRAMS)
     .long(),
     Step::new("long-chaos-q35", "a campaign with VMs of both machines", || {
@@ -316,7 +338,10 @@ fn all_files_are_built(tests: &Path) -> Result<()> {
 fn long_tests() -> Result<()> {
     install(&[UNIT_TOOLS, END_TO_END_TOOLS].concat())?;
     machine::prepare_recipe("guest")?;
-    suites::ignored("sim", &[lab::processors::TEST, lab::kubernetes::TEST, SYSTEMS, FOOTPRINT])
+    suites::ignored(
+        "sim",
+        &[lab::processors::TEST, lab::kubernetes::TEST, SYSTEMS, FOOTPRINT, PRIVATE, WARM_IMPORTS],
+    )
 }
 
 fn long_footprint() -> Result<()> {
@@ -336,6 +361,7 @@ fn long_openapi() -> Result<()> {
 
 fn long_q35() -> Result<()> {
     install(END_TO_END_TOOLS)?;
+    install(&["virtualenv"])?;
     machine::prepare_recipe("installer")?;
     suites::end_to_end(&END_TO_END, &["--ignored", SYSTEMS])
 }

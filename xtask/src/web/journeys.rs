@@ -70,18 +70,20 @@ pub fn check(programs: &Path) -> Result<()> {
 }
 
 /// Runs the browser tests of `cargo xtask test --long`: against an in-memory pool, including cases that other tests
-/// also cover, then the slow actions and a container against real hosts.
+/// also cover, then the slow actions against real hosts.
 pub fn check_at_length(programs: &Path) -> Result<()> {
     if !is_ready()? {
         return Ok(());
     }
     build::run(journeys(&[]).env("LONG", "1"))?;
-    actions::run(programs, true)?;
-    containers(programs)
+    actions::run(programs, true)
 }
 
 /// Runs the browser tests of containers, which boot Linux under emulation.
-fn containers(programs: &Path) -> Result<()> {
+pub fn containers(programs: &Path) -> Result<()> {
+    if !is_ready()? {
+        return Ok(());
+    }
     let binaries = Binaries::in_dir(programs)?;
     let builder = Pool::builder().name("web").hosts(2).qemu(Accelerator::Tcg).containers();
     let pool = builder.binaries(binaries.clone()).start()?;

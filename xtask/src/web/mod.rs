@@ -18,8 +18,8 @@ mod notices;
 mod sources;
 
 pub use journeys::{
-    check as visit_in_short, check_at_length as visit_at_length, measure, open, pictures, prepare,
-    run as visit,
+    check as visit_in_short, check_at_length as visit_at_length, containers as visit_containers, measure,
+    open, pictures, prepare, run as visit,
 };
 
 use crate::build;

@@ -95,7 +95,7 @@ pub const ARCH_CAPABILITIES_KNOWN: u64 =
     0x4000_0000_0000_0000 | (bits([0, 1, 2, 3, 4, 5, 6, 8, 13, 14, 15, 17, 19, 20, 24, 26, 27, 28]) as u64);
 
 /// The RSBA bit: return instructions may use alternate branch predictors. Hosts report it from feature level 6.
-const ARCH_CAPABILITIES_RSBA: u64 = 1 << 2;
+pub const ARCH_CAPABILITIES_RSBA: u64 = 1 << 2;
 
 /// The `ARCH_CAPABILITIES` bits that indicate a vulnerability rather than a protection (`RSBA`, `RRSBA`). A guest must
 /// see them if any host that it may run on has them.

@@ -34,6 +34,9 @@ pub const STORED_STATE_BYTES: u64 = 8 << 20;
 /// Minimum size of a volume in bytes.
 pub const VOLUME_BYTES_MIN: u64 = 1 << 20;
 
+/// Size of the chunks that a pass of an import compares by their hashes.
+pub const COMPARED_CHUNK_BYTES: usize = 256 << 10;
+
 /// Size in bytes of the chunk of an image or snapshot that one message carries.
 pub const CHUNK_BYTES: usize = 1 << 20;
 

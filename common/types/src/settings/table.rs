@@ -59,6 +59,7 @@ settings! {
         MemoryMax = "memory_max_bytes", PciBus, NextBoot;
         Disks = "disks", Base, HotPlug;
         Nics = "nics", Base, HotPlug;
+        Firewall = "firewall", GuestNetworks, Now;
         Kernel = "kernel", Base, NextBoot;
         Initrd = "initrd", Base, NextBoot;
         Cmdline = "cmdline", Base, NextBoot;
@@ -93,6 +94,10 @@ settings! {
         Timezone = "pc.timezone", Q35, NextBoot;
         EfiLoader = "pc.efi_loader", Q35, NextBoot;
         DiskProfile = "pc.disk_profile", DiskProfiles, NextBoot;
+        CpuModel = "pc.cpu_model", PcHardware, NextBoot;
+        SerialNumber = "pc.serial_number", PcHardware, NextBoot;
+        UpdateKeys = "pc.update_keys", PcHardware, NextBoot;
+        NicNames = "pc.nic_names", PcHardware, NextBoot;
         Container = "container", Containers, NextBoot;
         GuestKernel = "guest_kernel", Containers, NextBoot;
     }
@@ -121,6 +126,11 @@ settings! {
         Range = "range", HostNetworks, Now;
         Excluded = "excluded", HostNetworks, Now;
         Open = "open", NatIsolation, Now;
+        Private = "private", GuestNetworks, WhileStopped;
+        Plain = "plain", GuestNetworks, WhileStopped;
+        Exit = "exit", GuestNetworks, Now;
+        RouterHost = "router_host", GuestNetworks, Now;
+        Ipv6Prefix = "ipv6_prefix", GuestNetworks, WhileStopped;
     }
 
     /// A setting of a group that has a range or a feature level.

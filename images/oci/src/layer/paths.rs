@@ -27,17 +27,6 @@ pub fn no_target(target: &Path) -> ImageError {
     ImageError::LinkTarget { target: target.display().to_string() }
 }
 
-/// Refuses a symbolic link in `folder` whose target climbs above the root.
-pub fn check_target(folder: &Path, target: &Path) -> Result<()> {
-    let depth = target.components().try_fold(folder.iter().count(), |depth, part| match part {
-        Component::ParentDir => depth.checked_sub(1),
-        Component::Normal(_) => Some(depth + 1),
-        Component::CurDir => Some(depth),
-        Component::RootDir | Component::Prefix(_) => Some(0),
-    });
-    depth.map(drop).ok_or_else(|| leaves_root(target))
-}
-
 /// Returns `path` without symbolic links. Its end need not exist, but the target of each link must.
 pub fn resolve(root: &Path, path: &Path) -> Result<PathBuf> {
     walk(root, PathBuf::new(), path, &mut 0)
@@ -49,7 +38,8 @@ fn walk(root: &Path, mut at: PathBuf, path: &Path, links: &mut usize) -> Result<
         match part {
             Component::CurDir => {}
             Component::RootDir | Component::Prefix(_) => at.clear(),
-            Component::ParentDir => at = at.parent().ok_or_else(|| leaves_root(path))?.to_owned(),
+            // As in the kernel, the root is its own parent.
+            Component::ParentDir => _ = at.pop(),
             Component::Normal(name) => match fs::read_link(root.join(&at).join(name)) {
                 Ok(_) if *links == LINKS_MAX => return Err(ImageError::LinkLoop),
                 Ok(target) => {

@@ -1,7 +1,7 @@
 //! The folder that receives an image's layers. No path that is changed has a symbolic link before its last component.
 
 use super::attributes::{self, set_modified};
-use super::paths::{check_length, check_target, leaves_root, no_target, relative, resolve};
+use super::paths::{check_length, leaves_root, no_target, relative, resolve};
 use super::reader::{Entry, Kind, Reader};
 use crate::error::{ImageError, Result};
 use crate::limits::{BYTES_MAX, FILES_MAX, FOLDER_FILES_MAX};
@@ -150,10 +150,7 @@ impl Tree {
             Kind::Folder => fs::create_dir(&place)?,
             Kind::File => self.write(&File::create_new(&place)?, entry, content)?,
             Kind::Fifo => mknodat(CWD, &place, FileType::Fifo, Mode::empty(), 0)?,
-            Kind::Symlink => {
-                check_target(folder, &entry.target)?;
-                symlink(&entry.target, &place)?;
-            }
+            Kind::Symlink => symlink(&entry.target, &place)?,
             Kind::HardLink => return self.link(&entry.target, &place),
             Kind::Device => {
                 self.devices.insert(self.key(path));
@@ -194,7 +191,12 @@ impl Tree {
             return Err(ImageError::Whiteout);
         }
         // Some builders also delete the former content of a folder that they have replaced with a link.
-        if folder.ancestors().any(|it| self.upper.contains(&self.key(it)) && self.root.join(it).is_symlink())
+        // The search starts at the root, so that it never looks through such a link.
+        let ancestors: Vec<_> = folder.ancestors().collect();
+        if ancestors
+            .iter()
+            .rev()
+            .any(|it| self.upper.contains(&self.key(it)) && self.root.join(it).is_symlink())
         {
             return Ok(());
         }

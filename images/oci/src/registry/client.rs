@@ -6,8 +6,8 @@ use crate::limits::DOCUMENT_BYTES_MAX;
 use crate::reference::{Reference, ReferenceError};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use catalogue::confined::PullOrder;
-use hyper::StatusCode;
-use hyper::header::{ACCEPT, AUTHORIZATION, HeaderMap, HeaderValue, WWW_AUTHENTICATE};
+use hyper::header::{ACCEPT, AUTHORIZATION, HeaderMap, HeaderValue, RETRY_AFTER, WWW_AUTHENTICATE};
+use hyper::{Method, StatusCode};
 use pool_http::{FileResponse, Http, Refusal};
 use serde_json::Value;
 use std::time::Duration;
@@ -42,19 +42,33 @@ impl<'a> Client<'a> {
         tokio::time::timeout(DOCUMENT_TIMEOUT, download).await.unwrap_or(Err(late))
     }
 
-    /// Requests a path of the repository from byte `from`. Any request may need a new token, since tokens expire.
+    /// Returns whether the registry confirms a manifest's digest. Docker Hub does not count this as a pull.
+    pub async fn has_digest(&mut self, path: &str, digest: &str) -> Result<bool, PullError> {
+        let response = tokio::time::timeout(DOCUMENT_TIMEOUT, self.request(&Method::HEAD, path, 0)).await;
+        let response =
+            response.map_err(|_late| PullError::Timeout { seconds: DOCUMENT_TIMEOUT.as_secs() })?;
+        // Some registries don't serve HEAD. Any other failure recurs with GET, whose response explains it.
+        Ok(response.is_ok_and(|it| it.headers.get("docker-content-digest").is_some_and(|it| it == digest)))
+    }
+
+    /// Requests a path of the repository from byte `from`.
     pub async fn get(&mut self, path: &str, from: u64) -> Result<FileResponse, PullError> {
+        self.request(&Method::GET, path, from).await
+    }
+
+    /// Any request may need a new token, since tokens expire.
+    async fn request(&mut self, method: &Method, path: &str, from: u64) -> Result<FileResponse, PullError> {
         let scheme = if self.order.plain_http { "http" } else { "https" };
         let url = format!("{scheme}://{}/v2/{}/{path}", self.reference.server(), self.reference.repository);
         let url = Url::parse(&url).map_err(|_| ReferenceError::Host)?;
-        let mut response = self.http.get_with(&url, from, &self.headers).await?;
+        let mut response = self.http.request(method, &url, from, &self.headers).await?;
         if let Err(refusal) = &response
             && refusal.status == StatusCode::UNAUTHORIZED
             && refusal.url.origin() == url.origin()
             && let Some(authorization) = self.authorization(refusal).await?
         {
             self.headers.insert(AUTHORIZATION, authorization);
-            response = self.http.get_with(&url, from, &self.headers).await?;
+            response = self.http.request(method, &url, from, &self.headers).await?;
         }
         response.map_err(|refusal| self.refused(&refusal))
     }
@@ -76,7 +90,8 @@ impl<'a> Client<'a> {
             .extend_pairs(challenge.get_key_value("service"))
             .append_pair("scope", scope.unwrap_or(&own));
         let headers = basic.into_iter().map(|basic| (AUTHORIZATION, basic)).collect();
-        let response = self.http.get_with(&url, 0, &headers).await?.map_err(|it| self.refused(&it))?;
+        let response =
+            self.http.request(&Method::GET, &url, 0, &headers).await?.map_err(|it| self.refused(&it))?;
         let json: Value =
             serde_json::from_slice(&response.bytes("a token", TOKEN_BYTES_MAX).await?).unwrap_or_default();
         let token =
@@ -95,6 +110,7 @@ impl<'a> Client<'a> {
             detail.clear();
         }
         let server = refusal.url.origin().ascii_serialization();
-        PullError::Status { server, status: refusal.status, user: user.clone(), detail }
+        let retry_after_s = refusal.headers.get(RETRY_AFTER).and_then(|it| it.to_str().ok()?.parse().ok());
+        PullError::Status { server, status: refusal.status, user: user.clone(), detail, retry_after_s }
     }
 }

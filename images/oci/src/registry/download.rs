@@ -18,7 +18,7 @@ use std::path::Path;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-/// Pauses between consecutive attempts without progress.
+/// Pauses between consecutive attempts without progress, unless the registry asks for longer ones.
 const PAUSES: [Duration; 2] = [Duration::from_millis(250), Duration::from_secs(1)];
 
 /// Downloads an image into `folder`, and returns the digest of its reference, or `None` if that is the known one.
@@ -50,8 +50,11 @@ struct Pull<'a> {
 impl Pull<'_> {
     async fn image(&mut self, known_digest: &str) -> Result<Option<String>, PullError> {
         let reference = self.client.reference.clone();
-        let top =
-            self.document(&format!("manifests/{}", reference.version), reference.digest().as_ref()).await?;
+        let path = format!("manifests/{}", reference.version);
+        if !known_digest.is_empty() && self.client.has_digest(&path, known_digest).await? {
+            return Ok(None);
+        }
+        let top = self.document(&path, reference.digest().as_ref()).await?;
         let digest = Digest::of(&top[..])?.to_string();
         if digest == known_digest {
             return Ok(None);
@@ -88,7 +91,7 @@ impl Pull<'_> {
         let mut pauses = PAUSES.iter();
         let content = loop {
             match (self.client.document(path).await, pauses.next()) {
-                (Err(error), Some(pause)) if error.is_transient() => tokio::time::sleep(*pause).await,
+                (Err(error), Some(pause)) => tokio::time::sleep(error.pause(*pause).ok_or(error)?).await,
                 (content, _) => break content?,
             }
         };
@@ -147,7 +150,7 @@ impl Pull<'_> {
             }
             let is_stalled = have == before && matches!(error, PullError::Http(HttpError::Silent { .. }));
             match pauses.next() {
-                Some(pause) if error.is_transient() && !is_stalled => tokio::time::sleep(*pause).await,
+                Some(pause) if !is_stalled => tokio::time::sleep(error.pause(*pause).ok_or(error)?).await,
                 _ => return Err(error),
             }
         }

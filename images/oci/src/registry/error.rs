@@ -5,6 +5,10 @@ use crate::reference::ReferenceError;
 use hyper::StatusCode;
 use pool_http::{HttpError, tls::TlsError};
 use std::io;
+use std::time::Duration;
+
+/// A user waits for the pull, so a longer `Retry-After` fails it at once.
+const RETRY_AFTER_MAX: Duration = Duration::from_secs(30);
 
 /// Failure to download an image. Each message includes its cause.
 #[derive(Debug, thiserror::Error)]
@@ -24,8 +28,8 @@ pub enum PullError {
          --plain-http for a registry without TLS"
     )]
     Tls { host: String, source: io::Error },
-    #[error("{server} {} ({status}{detail:.300})", meaning(*.status, user))]
-    Status { server: String, status: StatusCode, user: String, detail: String },
+    #[error("{server} {} ({status}{detail:.300})", meaning(*.status, user, *.retry_after_s))]
+    Status { server: String, status: StatusCode, user: String, detail: String, retry_after_s: Option<u64> },
     #[error("the registry's token service `{realm:.200}` is not an https URL")]
     Realm { realm: String },
     #[error("the registry's token service sent no valid token")]
@@ -38,7 +42,8 @@ pub enum PullError {
     Size { digest: String, bytes: u64 },
 }
 
-fn meaning(status: StatusCode, user: &str) -> String {
+fn meaning(status: StatusCode, user: &str, retry_after_s: Option<u64>) -> String {
+    let when = retry_after_s.map_or("later".to_owned(), |seconds| format!("in {seconds} s"));
     match status.as_u16() {
         401 | 403 if user.is_empty() => {
             "denies access: the image does not exist, or needs a user and password".into()
@@ -46,8 +51,11 @@ fn meaning(status: StatusCode, user: &str) -> String {
         401 => format!("refuses the password of user {user}, or that user's access to the image"),
         403 => format!("denies user {user} access to the image"),
         404 => "does not have the image".into(),
-        429 => "has reached its rate limit for pulls; try again later".into(),
-        500.. => "has a problem; try again later".into(),
+        429 if user.is_empty() => {
+            format!("has reached its rate limit for anonymous pulls; try again {when}, or use a login")
+        }
+        429 => format!("has reached its rate limit for pulls by user {user}; try again {when}"),
+        500.. => format!("has a problem; try again {when}"),
         _ => "refuses the request".into(),
     }
 }
@@ -63,8 +71,16 @@ impl From<HttpError> for PullError {
 }
 
 impl PullError {
-    /// Returns whether an immediate retry may succeed.
-    pub(super) fn is_transient(&self) -> bool {
+    /// Returns the pause before the next attempt, which is at least `minimum`, or `None` if a retry is futile.
+    pub(super) fn pause(&self, minimum: Duration) -> Option<Duration> {
+        let pause = match self {
+            Self::Status { retry_after_s: Some(seconds), .. } => minimum.max(Duration::from_secs(*seconds)),
+            _ => minimum,
+        };
+        (self.is_transient() && pause <= RETRY_AFTER_MAX).then_some(pause)
+    }
+
+    fn is_transient(&self) -> bool {
         match self {
             Self::Http(error) => error.is_transient(),
             Self::Status { status, .. } => {

@@ -95,3 +95,11 @@ fn root_archives_are_complete_systems_for_this_processor() {
     assert_refused(unpacked(&file("sbin/init", &arm), "cat", &order), "linux/arm64");
     assert_refused(unpacked(&root, "cat", &named("")), "--rootfs");
 }
+
+#[test]
+fn a_squashfs_root_is_refused_with_the_command_that_converts_it() {
+    let superblock = [&b"hsqs"[..], &[1; 24], &[4, 0, 0, 0]].concat();
+    for order in [UnpackOrder::Root { file: "file".into() }, named("")] {
+        assert_refused(unpacked(&superblock, "cat", &order), "sqfs2tar");
+    }
+}

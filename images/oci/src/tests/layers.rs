@@ -16,6 +16,10 @@ fn upper_layers_change_lower_ones() {
         ("a/b c d>a | a=1 c/ d/", "a=1 c/ d/"),
         ("run/ var/run>/run | /var/run/pid=1", "run/ run/pid=1 var/ var/run>/run"),
         ("u/ d/lib>../u | d/lib/so", "d/ d/lib>../u u/ u/so"),
+        ("a/up>../../../src/app", "a/ a/up>../../../src/app"),
+        ("here>. up>here/.. up/a", "a here>. up>here/.."),
+        ("a=1 up>../.. b~up/a c~up", "a=1 b=1 c>../.. up>../.."),
+        ("a d/b up>.. | up/.wh.a up/.wh.root up/d/.wh..wh..opq", "d/ up>.."),
         ("a=1 link>a | link=2", "a=1 link=2"),
         ("lib/so | usr/so | lib>usr lib/.wh.so", "lib>usr usr/ usr/so"),
         ("./ null! zero~null mtab>/proc/mounts", "mtab>/proc/mounts"),
@@ -33,8 +37,7 @@ fn bad_layers_are_refused_by_name() {
     let pax = |records: &str| [member(EntryType::XHeader, "x", records.as_bytes()), layer("a=1")].concat();
     for (bytes, cause) in [
         (layer("a/../../b"), "entry `a/../../b`: a path with `..`"),
-        (layer("a/up>../.."), "the link to `../..` leaves the root"),
-        (layer("here>. up>here/.. up/a"), "leaves the root"),
+        (layer("up>../root up/a"), "no target inside the root"),
         (layer("a~../b"), "the link to `../b` leaves the root"),
         (layer("a~/absent"), "no target inside the root"),
         (layer("a>/absent a/b"), "no target inside the root"),

@@ -7,6 +7,7 @@ use catalogue::confined::PullOrder;
 use pool_http::{Http, Resolver};
 use std::net::TcpListener;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 use types::backup::SecretText;
 
 const TAG: &str = "/v2/app/manifests/1";
@@ -18,6 +19,7 @@ struct Server {
     folder: TempDir,
     /// The path of the only layer.
     blob: String,
+    known_digest: String,
 }
 
 fn web(ip: &str) -> Web {
@@ -40,14 +42,20 @@ impl Server {
         web.answer(&format!("/v2/app/manifests/{}", digest(&manifest)), &[Answer::File(manifest)]);
         web.answer(&format!("/v2/app/blobs/{}", digest(&config)), &[Answer::File(config)]);
         let http = Http::new(Arc::new(Resolver::default().with_registry(&web.address.to_string())));
-        Self { web, http, folder: folder(), blob: format!("/v2/app/blobs/{}", digest(LAYER)) }
+        Self {
+            web,
+            http,
+            folder: folder(),
+            blob: format!("/v2/app/blobs/{}", digest(LAYER)),
+            known_digest: String::new(),
+        }
     }
 
     async fn pull(&self, path: &str, answers: &[Answer]) -> Result<Option<String>, PullError> {
         self.web.answer(path, answers);
         let order = PullOrder {
             reference: format!("{}/app:1", self.web.address),
-            known_digest: String::new(),
+            known_digest: self.known_digest.clone(),
             user: "ann".into(),
             password: SecretText("pw".into()),
             plain_http: true,
@@ -106,4 +114,23 @@ async fn each_refusal_is_named_and_leaves_no_data() {
         assert_refused(server.pull(path, &[answer]).await, cause);
         assert_eq!(listing(server.folder.path(), ""), [""; 0]);
     }
+}
+
+#[tokio::test]
+async fn a_short_rate_limit_is_awaited_and_a_long_one_is_named() {
+    let (server, start) = (Server::new(), Instant::now());
+    let limited = |seconds| [head(format!("429 Slow\r\nretry-after: {seconds}")), Answer::File(LAYER.into())];
+    server.pull(&server.blob, &limited(2)).await.unwrap();
+    assert!(start.elapsed() >= Duration::from_secs(2));
+    assert_refused(server.pull(TAG, &limited(3600)).await, "try again in 3600 s");
+}
+
+#[tokio::test]
+async fn an_unchanged_tag_needs_no_manifest_unless_head_fails() {
+    let server = Server { known_digest: digest(b"old"), ..Server::new() };
+    let stating = |content| head(format!("200 OK\r\ndocker-content-digest: {}", digest(content)));
+    assert_eq!(server.pull(TAG, &[stating(b"old")]).await.unwrap(), None);
+    assert_eq!(server.web.asked().len(), 1);
+    assert_eq!(server.pull(TAG, &[head("405 No"), Answer::File(b"old".into())]).await.unwrap(), None);
+    assert_refused(server.pull(TAG, &[stating(b"new"), Answer::File(index("arm64", b""))]).await, "arm64");
 }

@@ -48,8 +48,8 @@ fn a_machine_of_vmware_has_its_disks_networks_and_firmware() {
     let [machine] = &appliance.machines[..] else { panic!("{appliance:?}") };
     assert_eq!((machine.name.as_str(), machine.vcpus, machine.memory_bytes), ("web", 2, 1 << 30));
     let disks = [
-        Disk { file: Some("a.vmdk".into()), capacity_bytes: Some(50 << 30) },
-        Disk { file: None, capacity_bytes: Some(4096) },
+        Disk { file: Some("a.vmdk".into()), capacity_bytes: Some(50 << 30), ..Disk::default() },
+        Disk { file: None, capacity_bytes: Some(4096), ..Disk::default() },
     ];
     assert_eq!(machine.disks, disks);
     assert_eq!(
@@ -137,8 +137,9 @@ fn missing_processors_and_memory_get_defaults_and_a_note() {
 
 #[test]
 fn what_is_written_reads_the_same() {
-    let disk = |name: &str, bytes| Disk { file: Some(name.into()), capacity_bytes: Some(bytes) };
-    let nic = |network: &str| Nic { network: network.into(), mac: None };
+    let disk =
+        |name: &str, bytes| Disk { file: Some(name.into()), capacity_bytes: Some(bytes), ..Disk::default() };
+    let nic = |network: &str| Nic { network: network.into(), mac: None, ..Nic::default() };
     let machine = Machine {
         name: "a <b> & \"c\"".into(),
         vcpus: 4,
@@ -147,6 +148,7 @@ fn what_is_written_reads_the_same() {
         disks: vec![disk("one.vmdk", 5 << 20), disk("two.vmdk", 4096), disk("three.vmdk", 1 << 40)],
         nics: vec![nic("lan"), Nic { mac: Some("0a:00:00:00:00:07".into()), ..nic("dmz") }, nic("lan")],
         others: vec![],
+        native: None,
         start: None,
     };
     let drivers =
@@ -178,7 +180,8 @@ fn what_is_written_reads_the_same() {
 
 #[test]
 fn sixteen_disks_are_written_in_order_and_not_at_the_unit_of_the_controller() {
-    let disk = |number| Disk { file: Some(format!("{number}.vmdk")), capacity_bytes: Some(4096) };
+    let disk =
+        |number| Disk { file: Some(format!("{number}.vmdk")), capacity_bytes: Some(4096), ..Disk::default() };
     let machine =
         Machine { disks: (0..16).map(disk).collect(), ..read(&system("a", "")).unwrap().machines.remove(0) };
     let text = write(&machine, Hardware::Vmware);

@@ -1,7 +1,7 @@
 //! Checks that cloudbase-init, which provisions Windows, parses the same seed files. It is installed from PyPI, so this
 //! runs only in the long tests.
 
-use crate::support::{KEY, cached_directory, run, seed, unpacked};
+use crate::support::{KEY, cached_directory, run, seed, unpacked_by_windows};
 use std::process::Command;
 
 const PACKAGE: &str = "cloudbase-init==1.1.9";
@@ -29,7 +29,7 @@ fn cloudbase_init_reads_the_same() {
         run(Command::new("virtualenv").arg("--quiet").arg(folder));
         run(Command::new(folder.join("bin/python3")).args(["-m", "pip", "install", "--quiet", PACKAGE]));
     });
-    let folder = unpacked(&seed());
+    let folder = unpacked_by_windows(&seed());
     let mut python = Command::new(venv.join("bin/python3"));
     let text = run(python.args(["-c", SCRIPT]).arg(folder.path().join("files")));
     let read: serde_json::Value = serde_json::from_str(&text).unwrap();

@@ -1,20 +1,22 @@
 //! Tests of the seed disk image itself, without a guest.
 
-use crate::support::{run, seed, unpacked};
+use crate::support::{run, seed, unpacked, unpacked_by_windows};
 use std::fs;
 use std::process::Command;
 
 #[test]
 fn others_read_the_files_under_their_names() {
     let seed = seed();
-    let folder = unpacked(&seed);
-    let files = folder.path().join("files");
-    let mut names: Vec<_> = fs::read_dir(&files).unwrap().map(|entry| entry.unwrap().file_name()).collect();
-    names.sort();
-    assert_eq!(names, ["meta-data", "network-config", "user-data", "vendor-data"]);
-    assert_eq!(fs::read(files.join("user-data")).unwrap(), seed.user_data);
-    let kind = run(Command::new("blkid").args(["-p", "-o", "export"]).arg(folder.path().join("disk")));
-    assert!(kind.contains("\nLABEL=CIDATA\n") && kind.contains("\nTYPE=iso9660\n"), "{kind}");
+    for folder in [unpacked(&seed), unpacked_by_windows(&seed)] {
+        let files = folder.path().join("files");
+        let mut names: Vec<_> =
+            fs::read_dir(&files).unwrap().map(|entry| entry.unwrap().file_name()).collect();
+        names.sort();
+        assert_eq!(names, ["meta-data", "network-config", "user-data", "vendor-data"]);
+        assert_eq!(fs::read(files.join("user-data")).unwrap(), seed.user_data);
+        let kind = run(Command::new("blkid").args(["-p", "-o", "export"]).arg(folder.path().join("disk")));
+        assert!(kind.contains("\nLABEL=CIDATA\n") && kind.contains("\nTYPE=iso9660\n"), "{kind}");
+    }
 }
 
 #[test]

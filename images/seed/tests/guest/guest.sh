@@ -12,7 +12,8 @@ serial=$3
 shift 3
 mount -t proc proc proc
 mount -t sysfs -o ro sysfs sys
-mount -t tmpfs dev dev
+# In a sticky directory, the default of tmpfs, the kernel refuses `>` on a device node of another owner.
+mount -t tmpfs -o mode=755 dev dev
 for device in null zero full random urandom tty; do
     cp -a "/dev/$device" dev/
 done

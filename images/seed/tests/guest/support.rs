@@ -39,11 +39,20 @@ pub fn seed() -> Seed {
 
 /// Returns a temporary directory with the seed disk in `disk` and its contents, extracted by bsdtar, in `files`.
 pub fn unpacked(seed: &Seed) -> TempDir {
+    extract(&seed.image(), "!joliet")
+}
+
+/// Like [`unpacked`], but without Rock Ridge, as Windows reads a CD.
+pub fn unpacked_by_windows(seed: &Seed) -> TempDir {
+    extract(&seed.windows_image(), "!rockridge")
+}
+
+fn extract(image: &seed::Image, options: &str) -> TempDir {
     let folder = tempfile::tempdir().unwrap();
     let (disk, files) = (folder.path().join("disk"), folder.path().join("files"));
-    fs::write(&disk, seed.image().to_vec()).unwrap();
+    fs::write(&disk, image.to_vec()).unwrap();
     fs::create_dir(&files).unwrap();
-    run(skip::command("bsdtar").arg("-xf").arg(&disk).arg("-C").arg(&files));
+    run(skip::command("bsdtar").args(["--options", options, "-xf"]).arg(&disk).arg("-C").arg(&files));
     folder
 }
 

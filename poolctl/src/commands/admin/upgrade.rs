@@ -122,3 +122,12 @@ impl Object for UpgradeView {
         vec![self.pool.clone(), level.to_string(), supported.to_string()]
     }
 }
+
+/// Returns whether the pool's feature level has a feature.
+///
+/// # Errors
+/// Fails if the pool is unreachable.
+pub async fn has_level(session: &Session, feature: Feature) -> Result<bool, Failure> {
+    Ok(call!(session.client, PoolServiceClient, show, PoolShowRequest {}).await?.feature_level
+        >= feature.level())
+}

@@ -1,11 +1,12 @@
 //! The arguments of `poolctl apply`, the course of a run, and its summary.
 
 use super::{
+    compose::{self, ComposeOptions},
     current::Current,
     execute,
     input::{self, ERRORS_MAX, Input},
     manifest::Manifest,
-    plan,
+    plan, render,
     schema::Kind,
     sets,
     step::{Action, Outcome, Step},
@@ -14,7 +15,7 @@ use crate::{
     commands::{admin::upgrade::require_level, volume::redundancy::warn_of_shortage},
     failure::{Exit, Failure},
     input::spawn_reader,
-    output::{self, Format},
+    output::{self, Format, Output},
     reference::selector,
     session::Session,
 };
@@ -22,12 +23,12 @@ use clap::{Args, ValueHint};
 use proto::Feature;
 use proto::labels::Selector;
 use proto::limits::is_valid_name;
-use std::{collections::BTreeMap, path::PathBuf};
+use std::{collections::BTreeMap, env, io::Stdout, path::PathBuf};
 
 /// Arguments of `poolctl apply`.
 #[derive(Debug, Default, Args)]
 pub struct ApplyArguments {
-    /// YAML or JSON file, directory tree with such files, or `-` for standard input; may be repeated
+    /// YAML, JSON or Compose file, directory tree with such files, or `-` for standard input; may be repeated
     #[arg(short = 'f', long = "file", value_name = "FILE|DIR", required = true, num_args = 1.., value_hint = ValueHint::AnyPath)]
     files: Vec<PathBuf>,
     /// Show the differences and which of them need a reboot, and change nothing
@@ -42,6 +43,44 @@ pub struct ApplyArguments {
     /// Name for these files, which then own their objects; --prune deletes only those, of any kind
     #[arg(long, value_name = "NAME", value_parser = set_name)]
     set: Option<String>,
+    /// Print the objects that the files describe, without contacting the pool
+    #[arg(long, conflicts_with_all = ["dry_run", "prune", "set"])]
+    pub render: bool,
+    #[command(flatten)]
+    compose: ComposeOptions,
+}
+
+impl ApplyArguments {
+    /// Runs `poolctl apply --render`, which needs no configuration.
+    ///
+    /// # Errors
+    /// Fails if the files are invalid.
+    pub async fn print(&self, output: &mut Output<Stdout>) -> Result<(), Failure> {
+        let input = self.read(output.format()).await?;
+        let text = render::manifests(&input.manifests).map_err(|error| Failure::local("output", error))?;
+        output.raw(text.as_bytes())
+    }
+
+    async fn read(&self, format: Format) -> Result<Input, Failure> {
+        let (files, options) = (self.files.clone(), self.compose.clone());
+        let reader = spawn_reader(move || {
+            Input::read(&files, &|file, input| compose::expand(file, &options, environment(), input))
+        });
+        let mut input = reader.await.map_err(|error| Failure::local("input", error))?;
+        for file in input.skipped.iter().take(ERRORS_MAX) {
+            output::warning(&format!(
+                "{file}: skipped, since it is hidden or its name does not end in .yaml, .yml or .json"
+            ));
+        }
+        if let more @ 1.. = input.skipped.len().saturating_sub(ERRORS_MAX) {
+            output::warning(&format!("{more} more files were skipped"));
+        }
+        refuse(std::mem::take(&mut input.errors), format).map(|()| input)
+    }
+}
+
+fn environment() -> BTreeMap<String, String> {
+    env::vars_os().filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok())).collect()
 }
 
 fn set_name(text: &str) -> Result<String, &'static str> {
@@ -52,25 +91,26 @@ fn set_name(text: &str) -> Result<String, &'static str> {
 ///
 /// # Errors
 /// Fails if the files are invalid or any step fails.
-pub async fn run(arguments: ApplyArguments, session: &mut Session) -> Result<(), Failure> {
-    let files = arguments.files.clone();
-    let input =
-        spawn_reader(move || Input::read(&files)).await.map_err(|error| Failure::local("input", error))?;
-    for file in input.skipped.iter().take(ERRORS_MAX) {
-        output::warning(&format!(
-            "{file}: skipped, since it is hidden or its name does not end in .yaml, .yml or .json"
-        ));
+pub async fn run(mut arguments: ApplyArguments, session: &mut Session) -> Result<(), Failure> {
+    let input = arguments.read(session.output.format()).await?;
+    match (&arguments.set, input.projects.as_slice()) {
+        (None, [project]) => arguments.set = Some(project.clone()),
+        (None, [_, _, ..]) if arguments.prune => {
+            let failure =
+                Failure::new(Exit::Usage, "BAD_FILE", "--prune", "the files have several Compose projects");
+            return Err(failure.with_remedy("apply them one by one, or name them together with --set"));
+        }
+        _ => {}
     }
-    if let more @ 1.. = input.skipped.len().saturating_sub(ERRORS_MAX) {
-        output::warning(&format!("{more} more files were skipped"));
+    if !input.projects.is_empty() {
+        require_level(session, Feature::GuestNetworks, "a Compose file").await?;
     }
-    refuse(input.errors, session)?;
     if arguments.set.is_some() {
         require_level(session, Feature::SafePruning, "--set").await?;
     }
     if arguments.prune {
         // An empty file may be the trace of a failed export or checkout.
-        refuse(input.empty_files, session)?;
+        refuse(input.empty_files, session.output.format())?;
         if input.manifests.is_empty() {
             return Err(input::empty("input"));
         }
@@ -84,7 +124,7 @@ pub(super) async fn apply(
     arguments: ApplyArguments,
     session: &mut Session,
 ) -> Result<(), Failure> {
-    let ApplyArguments { files: _, dry_run, prune, selector, set } = arguments;
+    let ApplyArguments { dry_run, prune, selector, set, .. } = arguments;
     require_level(session, Feature::VmSettings, "poolctl apply").await?;
     let current = Current::read(&session.client, &manifests).await?;
     let mut steps = match plan::make(
@@ -94,14 +134,14 @@ pub(super) async fn apply(
         set.as_deref(),
     ) {
         Ok(steps) => steps,
-        Err(errors) => return refuse(errors, session),
+        Err(errors) => return refuse(errors, session.output.format()),
     };
     let mut errors = Vec::new();
     for step in &steps {
         errors.extend(plan::check_permitted(step, &current).err().filter(|_| !dry_run));
         errors.extend(execute::rehearse(step, &current, &session.client).await?);
     }
-    refuse(errors, session)?;
+    refuse(errors, session.output.format())?;
 
     let mut failures = if dry_run { Vec::new() } else { execute::run(&mut steps, session).await };
     if let Some(set) = set.filter(|_| !dry_run) {
@@ -129,25 +169,26 @@ pub(super) async fn apply(
     if failures.is_empty() {
         return printed;
     }
-    let failure = report(&failures, format!("the files are not fully applied: {summary}"), session);
+    let failure =
+        report(&failures, format!("the files are not fully applied: {summary}"), session.output.format());
     Err(failure.with_remedy("remove the cause and run the command again, which does the rest"))
 }
 
 /// Fails if there are errors, before anything has changed.
-pub(super) fn refuse(mut errors: Vec<Failure>, session: &Session) -> Result<(), Failure> {
+pub(super) fn refuse(mut errors: Vec<Failure>, format: Format) -> Result<(), Failure> {
     let count = match errors.len() {
         0 | 1 => return errors.pop().map_or(Ok(()), Err),
         count @ ..=ERRORS_MAX => count.to_string(),
         _ => format!("more than {ERRORS_MAX}"),
     };
     errors.truncate(ERRORS_MAX);
-    Err(report(&errors, format!("{count} errors; nothing was changed"), session))
+    Err(report(&errors, format!("{count} errors; nothing was changed"), format))
 }
 
 /// Prints failures, and returns one that sums them up with their common exit code.
-fn report(failures: &[Failure], cause: String, session: &Session) -> Failure {
+fn report(failures: &[Failure], cause: String, format: Format) -> Failure {
     for failure in failures {
-        let _ = output::report(failure, session.output.format());
+        let _ = output::report(failure, format);
     }
     let exit =
         failures.iter().map(|failure| failure.exit).reduce(|a, b| if a == b { a } else { Exit::Failed });

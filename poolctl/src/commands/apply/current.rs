@@ -2,7 +2,7 @@
 
 use super::{
     manifest::Manifest,
-    schema::{IMAGE, Kind, MOUNTS},
+    schema::{BUILT_IN_EXITS, IMAGE, Kind, MOUNTS},
     settings::Settings,
 };
 use crate::{
@@ -14,11 +14,12 @@ use proto::{
     Feature,
     labels::{Labels, is_claim, is_claim_name, parse_pairs},
     v1::{
-        self, backup_plan_service_client::BackupPlanServiceClient, group_service_client::GroupServiceClient,
+        self, backup_plan_service_client::BackupPlanServiceClient,
+        firewall_service_client::FirewallServiceClient, group_service_client::GroupServiceClient,
         metadata_service_client::MetadataServiceClient, network_service_client::NetworkServiceClient,
-        pool_service_client::PoolServiceClient, template_service_client::TemplateServiceClient,
-        user_service_client::UserServiceClient, vm_service_client::VmServiceClient,
-        volume_service_client::VolumeServiceClient,
+        pool_service_client::PoolServiceClient, secret_service_client::SecretServiceClient,
+        template_service_client::TemplateServiceClient, user_service_client::UserServiceClient,
+        vm_service_client::VmServiceClient, volume_service_client::VolumeServiceClient,
     },
 };
 use std::collections::{BTreeMap, BTreeSet};
@@ -56,9 +57,11 @@ pub fn references(settings: &Settings) -> Vec<Reference> {
             "kernel" | "initrd" | "pc.cdroms" | "pc.firmware_image" => names::Kind::Image,
             "vms" | "except" => names::Kind::Vm,
             "nics" => names::Kind::Network,
+            "exit" if !BUILT_IN_EXITS.contains(&settings.text(key)) => names::Kind::Network,
+            "firewall" => names::Kind::Firewall,
             "container.secrets" => names::Kind::Secret,
             "cluster" => names::Kind::Cluster,
-            "hosts" => names::Kind::Host,
+            "hosts" | "router_host" => names::Kind::Host,
             "groups" => names::Kind::Group,
             "target" | "copy_target" => names::Kind::BackupTarget,
             _ => continue,
@@ -66,6 +69,7 @@ pub fn references(settings: &Settings) -> Vec<Reference> {
         let items = value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice).iter();
         let named = items
             .filter_map(|item| item.get("network").or(item.get("volume")).unwrap_or(item).as_str())
+            .filter_map(|it| if key == "container.secrets" { it.split(':').next() } else { Some(it) })
             .filter(|it| !it.is_empty());
         all.extend(named.map(|name| Reference { key, kind: kind.clone(), name: name.to_owned() }));
     }
@@ -101,12 +105,15 @@ impl Current {
         let scope =
             parse_pairs(&user.selector).map_err(|error| Failure::local("the role's selector", error))?;
         let mut current = Self { pool, scope, calls: user.calls, ..Self::default() };
-        for kind in [Kind::Vm, Kind::Volume, Kind::Network, Kind::Group, Kind::BackupPlan] {
+        for kind in [Kind::Vm, Kind::Volume, Kind::Network, Kind::Firewall, Kind::Group, Kind::BackupPlan] {
             let listed = current.list(client, kind).await;
             match manifests.iter().find(|manifest| manifest.kind == kind) {
                 Some(manifest) => listed.map_err(|failure| manifest.locate(failure, &[]))?,
                 None => if_permitted(listed).map(drop)?,
             }
+        }
+        for secret in manifests.iter().filter(|manifest| manifest.kind == Kind::Secret) {
+            current.compare_secret(client, secret).await.map_err(|failure| secret.locate(failure, &[]))?;
         }
         if manifests.iter().any(|manifest| manifest.settings.has("template") || manifest.settings.has(IMAGE))
         {
@@ -133,6 +140,20 @@ impl Current {
         freshness::check_result(Ok(()), false).map(|()| current)
     }
 
+    /// Adds a secret if it exists. For a caller who may not compare it, it counts as different.
+    async fn compare_secret(&mut self, client: &Client, secret: &Manifest) -> Result<(), Failure> {
+        let request = v1::CompareSecretRequest { name: secret.name.clone(), content: secret.secret.clone() };
+        let content = match if_permitted(call!(client, SecretServiceClient, compare, request).await)? {
+            Some(answer) if !answer.exists => return Ok(()),
+            Some(answer) if answer.equal => secret.settings.text("content"),
+            Some(_) => "(different)",
+            None => "(unknown)",
+        };
+        self.objects
+            .insert((Kind::Secret, secret.name.clone()), Settings([("content", content.into())].into()));
+        Ok(())
+    }
+
     async fn list(&mut self, client: &Client, kind: Kind) -> Result<(), Failure> {
         let objects: Vec<(Settings, String)> = match kind {
             Kind::Vm => {
@@ -155,9 +176,20 @@ impl Current {
                 let object = |network: v1::Network| {
                     let mut settings = Settings::of(kind, &network);
                     settings.set("nat", network.kind == "nat");
+                    settings.set("private", network.kind == "private");
+                    if network.ipv6 != "routed" {
+                        settings.set("ipv6_prefix", "");
+                    }
                     (settings, network.name)
                 };
                 list.networks.into_iter().map(object).collect()
+            }
+            Kind::Secret => return Ok(()),
+            Kind::Firewall if self.pool.feature_level < Feature::GuestNetworks.level() => Vec::new(),
+            Kind::Firewall => {
+                let list =
+                    call!(client, FirewallServiceClient, list, v1::ListFirewallsRequest::default()).await?;
+                list.firewalls.into_iter().map(|set| (Settings::of(kind, &set), set.name)).collect()
             }
             Kind::Group => {
                 let list = call!(client, GroupServiceClient, list, v1::ListGroupsRequest::default()).await?;

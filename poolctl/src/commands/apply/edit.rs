@@ -3,10 +3,11 @@
 use super::{
     command::{ApplyArguments, apply, refuse},
     current::Current,
-    input::Input,
+    input::{ComposeFile, Input},
     manifest::Manifest,
-    schema::{Kind, Type, short},
-    settings::{Settings, show},
+    render,
+    schema::Kind,
+    settings::Settings,
 };
 use crate::{
     failure::{Exit, Failure},
@@ -17,7 +18,6 @@ use crate::{
 };
 use clap::Args;
 use nix::sys::signal::SigSet;
-use serde_norway::{Value, to_value};
 use std::{env, error::Error, io, os::unix::process::CommandExt as _, path::Path, process::Command};
 use tempfile::TempPath;
 
@@ -44,13 +44,13 @@ pub async fn run(EditArguments { kind, name }: EditArguments, session: &mut Sess
     })?;
     let file = write(kind, &name, before).map_err(|error| Failure::local("temporary file", error))?;
     let path = file.to_path_buf();
-    let edited = spawn_reader(move || run_editor(&path).map(|()| Input::read(&[path]))).await;
+    let edited = spawn_reader(move || run_editor(&path).map(|()| Input::read(&[path], &lacks_kind))).await;
     let input = edited.map_err(io::Error::other).and_then(|input| input).map_err(|error| {
         Failure::local("editor", error)
             .with_remedy("nothing was changed; VISUAL or EDITOR selects the editor")
     })?;
     let applied = async {
-        refuse(input.errors, session)?;
+        refuse(input.errors, session.output.format())?;
         let only_edits = |mut manifest: Manifest| {
             manifest.require(
                 (manifest.kind, &manifest.name) == (kind, &name),
@@ -74,18 +74,12 @@ pub async fn run(EditArguments { kind, name }: EditArguments, session: &mut Sess
     })
 }
 
+fn lacks_kind(file: &ComposeFile, input: &mut Input) {
+    input.errors.push(file.place.invalid("`kind` is missing"));
+}
+
 fn write(kind: Kind, name: &str, settings: &Settings) -> Result<TempPath, Box<dyn Error>> {
-    let mut document = Value::Null;
-    document["kind"] = to_value(kind)?;
-    document["name"] = name.into();
-    for (key, of) in kind.settings() {
-        let Some(value) = settings.0.get(key) else { continue };
-        let (key, value) = match of {
-            Type::Size if settings.has(key) => (short(key), show(key, value).into()),
-            _ => (*key, to_value(value)?),
-        };
-        *key.split('.').fold(&mut document, |section, part| &mut section[part]) = value;
-    }
+    let document = render::document(kind, name, settings)?;
     let file = tempfile::Builder::new().prefix("poolctl-").suffix(".yaml").tempfile()?;
     let head = "# Save and quit to apply your edits. A removed field stays unchanged.";
     std::fs::write(&file, format!("{head}\n{}", serde_norway::to_string(&document)?))?;

@@ -6,6 +6,7 @@ use super::{
     settings::Settings,
 };
 use crate::failure::{Exit, Failure};
+use serde::Serialize;
 use serde_json::Value;
 use std::{collections::BTreeMap, fmt::Display};
 
@@ -25,6 +26,29 @@ pub struct Manifest {
     pub state: String,
     /// Whether this is a volume of a template, of saved memory or of firmware.
     pub is_internal: bool,
+    /// Present for a container from a Compose file.
+    pub service: Option<Service>,
+    /// The content of a secret. Its setting `content`, which is printed, is only a placeholder.
+    pub secret: Vec<u8>,
+}
+
+/// The properties of a Compose service that guide a run, and that the pool does not store.
+#[derive(Debug, Clone, Default)]
+pub struct Service {
+    /// The containers to wait for before this one starts.
+    pub depends_on: BTreeMap<String, Condition>,
+    /// The length of the longest chain of dependencies.
+    pub depth: usize,
+    /// The mounted volumes that must exist already.
+    pub external_volumes: Vec<String>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Condition {
+    Started,
+    Healthy,
+    Completed,
 }
 
 #[derive(Debug, Clone)]
@@ -35,6 +59,27 @@ pub struct Overridden {
 }
 
 impl Manifest {
+    pub fn new(kind: Kind, name: &str, place: Place) -> Self {
+        Self {
+            kind,
+            name: name.to_owned(),
+            place,
+            settings: Settings::default(),
+            lines: BTreeMap::new(),
+            overridden: Vec::new(),
+            is_printed: false,
+            state: String::new(),
+            is_internal: false,
+            service: None,
+            secret: Vec::new(),
+        }
+    }
+
+    /// Returns the round in which a VM starts.
+    pub fn depth(&self) -> usize {
+        self.service.as_ref().map_or(0, |service| service.depth)
+    }
+
     fn object(&self) -> String {
         format!("{} {}", self.kind.word(), self.name)
     }

@@ -9,6 +9,7 @@
 //! pool, so a run after a failure does the rest, and a run without differences only reads.
 
 mod command;
+mod compose;
 mod current;
 pub(crate) mod edit;
 mod execute;
@@ -16,6 +17,7 @@ mod input;
 mod manifest;
 mod place;
 mod plan;
+mod render;
 mod schema;
 mod sets;
 mod settings;

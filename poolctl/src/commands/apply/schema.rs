@@ -3,8 +3,9 @@
 //! A key is the path of a field in the printed object, without `spec`.
 
 use clap::ValueEnum;
-use proto::pc::{BootDevice, DiskModel, DiskProfile, DisplayProtocol, Firmware, GuestOs, NicModel};
+use proto::pc::{BootDevice, CpuModel, DiskModel, DiskProfile, DisplayProtocol, Firmware, GuestOs, NicModel};
 use proto::settings::{GroupSetting, NetworkSetting, Range, Rule, VmSetting, VolumeSetting};
+use proto::traffic::Direction;
 use serde::Serialize;
 
 /// The kinds, in the order of their dependencies.
@@ -12,6 +13,10 @@ use serde::Serialize;
 pub enum Kind {
     #[value(alias = "net")]
     Network,
+    Firewall,
+    /// Only Compose files describe secrets.
+    #[value(skip)]
+    Secret,
     Volume,
     Vm,
     Group,
@@ -40,6 +45,16 @@ pub enum Type {
     Address,
     Range,
     Subnet,
+    Prefix,
+    /// An IPv4 address with an optional prefix length.
+    InterfaceAddress,
+    Vlans,
+    Exemption,
+    Forward,
+    Alias,
+    FirewallRule(Direction),
+    /// NAME or NAME:FILE.
+    Secret,
     CpuProfile,
     CpuLevel,
     Uuid,
@@ -79,6 +94,20 @@ pub const FILES: &str = "container.files";
 /// The content of a container's files by path. The plan adds this key, and never prints it.
 pub const CONTENTS: &str = "container.contents";
 
+/// The exits of a private network that are not the name of another network.
+pub const BUILT_IN_EXITS: [&str; 2] = ["host", "none"];
+
+pub const NIC_OPTIONS: Table = &[
+    ("fixed_ip", Type::Flag),
+    ("manual_ip", Type::Flag),
+    ("also", Type::List(&Type::Prefix)),
+    ("vlans", Type::List(&Type::Vlans)),
+    ("allow", Type::List(&Type::Exemption)),
+    ("guard_off", Type::Flag),
+    ("rate_bytes_per_s", Type::Rate),
+    ("forwards", Type::List(&Type::Forward)),
+    ("aliases", Type::List(&Type::Alias)),
+];
 pub const MOUNT: Table =
     &[("volume", Type::Text), ("path", Type::Path), ("read_only", Type::Flag), ("size_bytes", Type::Size)];
 pub const FILE: Table =
@@ -103,6 +132,7 @@ const VM: Table = &[
     ("disk_size_bytes", Type::Size),
     ("disks", NAMES),
     ("nics", Type::Nics),
+    ("firewall", NAMES),
     ("kernel", Type::Text),
     ("initrd", Type::Text),
     ("cmdline", Type::Text),
@@ -134,6 +164,10 @@ const VM: Table = &[
     ("pc.uuid", Type::Uuid),
     ("pc.efi_loader", Type::Text),
     ("pc.disk_profile", Type::Choice(DiskProfile::NAMES)),
+    ("pc.cpu_model", Type::Choice(CpuModel::NAMES)),
+    ("pc.serial_number", Type::Text),
+    ("pc.update_keys", Type::Flag),
+    ("pc.nic_names", Type::Text),
     ("pc.firmware_volume", Type::Text),
     ("seed.user", Type::User),
     ("seed.ssh_keys", Type::SshKeys),
@@ -149,7 +183,7 @@ const VM: Table = &[
     ("container.process.health", Type::Health),
     ("container.restart", Type::Choice(&["always", "on-failure", "no"])),
     (MOUNTS, Type::Mounts),
-    ("container.secrets", NAMES),
+    ("container.secrets", Type::List(&Type::Secret)),
     (FILES, Type::Files),
     ("container.memory_reservation_bytes", Type::Size),
 ];
@@ -174,8 +208,21 @@ const NETWORK: Table = &[
     ("dns", Type::List(&Type::Address)),
     ("range", Type::Range),
     ("excluded", Type::List(&Type::Range)),
-    ("ipv6", Type::Choice(&["lan", "off"])),
+    ("ipv6", Type::Choice(&["lan", "off", "ula", "routed"])),
     ("open", Type::List(&Type::Range)),
+    ("private", Type::Flag),
+    ("plain", Type::Flag),
+    ("exit", Type::Text),
+    ("exit_ip", Type::InterfaceAddress),
+    ("exit_gateway", Type::Address),
+    ("router_host", Type::Text),
+    ("ipv6_prefix", Type::Prefix),
+];
+
+const FIREWALL: Table = &[
+    ("inbound", Type::List(&Type::FirewallRule(Direction::In))),
+    ("outbound", Type::List(&Type::FirewallRule(Direction::Out))),
+    ("selector", Type::Selector),
 ];
 
 const GROUP: Table = &[
@@ -210,6 +257,8 @@ impl Kind {
     pub fn word(self) -> &'static str {
         match self {
             Self::Network => "network",
+            Self::Firewall => "firewall",
+            Self::Secret => "secret",
             Self::Volume => "volume",
             Self::Vm => "vm",
             Self::Group => "group",
@@ -224,6 +273,8 @@ impl Kind {
     pub fn settings(self) -> Table {
         match self {
             Self::Network => NETWORK,
+            Self::Firewall => FIREWALL,
+            Self::Secret => &[("content", Type::Text)],
             Self::Volume => VOLUME,
             Self::Vm => VM,
             Self::Group => GROUP,
@@ -236,10 +287,11 @@ impl Kind {
         let rules = match self {
             Self::Vm if key == "disk_size_bytes" => return Some(VolumeSetting::Size.rule()),
             Self::Vm => VmSetting::RULES,
+            Self::Network if key.starts_with("exit_") => return Some(NetworkSetting::Exit.rule()),
             Self::Network => NetworkSetting::RULES,
             Self::Volume => VolumeSetting::RULES,
             Self::Group => GroupSetting::RULES,
-            Self::BackupPlan => return None,
+            Self::Firewall | Self::Secret | Self::BackupPlan => return None,
         };
         Rule::find(rules, key)
     }
@@ -247,7 +299,8 @@ impl Kind {
     /// Returns whether a field is printed but can't be set.
     pub fn is_status(self, key: &str) -> bool {
         let own = match self {
-            Self::Network => "vms pending_vms hosts in_use warnings isolated mtu",
+            Self::Network => "vms pending_vms hosts in_use warnings isolated mtu router forwards",
+            Self::Firewall => "vms owner warnings",
             Self::Volume => {
                 "epoch owner replicas isr_version nbd health origin snapshots used_bytes physical_bytes scrub \
                  last_scrub io problem pending boot outgrows damage attached_to vm_state content below_default \
@@ -256,10 +309,10 @@ impl Kind {
             Self::Vm => {
                 "state host epoch problem home pending seed boot_notes power_was_cut since_ms guest \
                  boot_memory_bytes own_disks backup seed.instance_id seed.user_data_bytes \
-                 seed.network_config_bytes seed.keys_replaced_revision seed.network_changed container undo_until_ms replaced \
-                 seed.user_data_digest seed.network_config_digest"
+                 seed.network_config_bytes seed.keys_replaced_revision seed.network_changed container \
+                 undo_until_ms replaced seed.user_data_digest seed.network_config_digest rule_sets"
             }
-            Self::Group => "",
+            Self::Secret | Self::Group => "",
             Self::BackupPlan => "next_ms last_ms selected",
         };
         own.split_whitespace().chain(["id", "revision", "created_ms", "stale_since_ms"]).any(|it| it == key)
@@ -268,7 +321,10 @@ impl Kind {
 
 /// Returns the short form of a key, such as `memory` for `memory_bytes`.
 pub fn short(key: &str) -> &str {
-    ["_bytes", "_ms", "_s", "_wanted"].iter().find_map(|suffix| key.strip_suffix(suffix)).unwrap_or(key)
+    ["_bytes", "_bytes_per_s", "_ms", "_s", "_wanted"]
+        .iter()
+        .find_map(|suffix| key.strip_suffix(suffix))
+        .unwrap_or(key)
 }
 
 /// Returns whether an empty value leaves the choice to the pool, and so equals an absent one.
@@ -280,6 +336,9 @@ pub fn is_chosen_by_pool(key: &str) -> bool {
             | IMAGE
             | "container.memory_reservation_bytes"
             | "cluster"
+            | "exit"
+            | "exit_ip"
+            | "exit_gateway"
             | "timezone"
             | "seed.user"
             | "pc.boot"

@@ -2,6 +2,7 @@
 
 use super::{
     current::Current,
+    schema::Kind,
     step::{Action, Outcome, Step},
 };
 use crate::{
@@ -17,7 +18,7 @@ const OBJECTS_MAX: usize = 1000;
 pub async fn record(set: &str, steps: &[Step], current: &Current, client: &Client) -> Result<(), Failure> {
     for steps in steps.chunks(OBJECTS_MAX) {
         let (mut add, mut remove) = (Vec::new(), Vec::new());
-        for step in steps {
+        for step in steps.iter().filter(|step| step.kind != Kind::Secret) {
             let (object, owners) =
                 (format!("{} {}", step.kind.word(), step.name), current.sets_of(step.kind, &step.name));
             match owners.iter().any(|owner| owner == set) {

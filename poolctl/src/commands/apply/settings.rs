@@ -1,16 +1,47 @@
 //! The settings of one object, in the same canonical form for files and for the pool, so that they can be compared.
 
 use super::schema::{Kind, Type};
-use proto::{ByteCount, units::duration};
+use proto::{ByteCount, units::duration, v1};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
 
-/// The settings of a NIC. An empty address leaves the choice to the pool.
+/// The identity of a NIC, which changes only by replugging. An empty address leaves the choice to the pool.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Nic {
     pub network: String,
     pub mac: String,
+}
+
+/// A NIC with the settings that change in place.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+pub struct NicSettings {
+    #[serde(flatten)]
+    pub nic: Nic,
+    /// The fixed address, if any.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub ip: String,
+    /// The fields of `NicOptions`. A file may give some of them; the canonical form has all or none.
+    #[serde(default, skip_serializing_if = "Map::is_empty")]
+    pub options: Map<String, Value>,
+}
+
+impl NicSettings {
+    pub fn options(&self) -> v1::NicOptions {
+        serde_json::from_value(self.options.clone().into()).unwrap_or_default()
+    }
+
+    pub fn canonical(mut self) -> Self {
+        let options = self.options();
+        if !options.fixed_ip {
+            self.ip.clear();
+        }
+        self.options = match json!(options) {
+            Value::Object(fields) if !fields.values().all(is_blank) => fields,
+            _ => Map::new(),
+        };
+        self
+    }
 }
 
 /// Values by the keys of the schema.
@@ -25,7 +56,10 @@ impl Settings {
             let mut value = key.split('.').fold(&printed, |value, part| &value[part]).clone();
             match (of, &mut value) {
                 (_, Value::Null) => return None,
-                (Type::Nics, nics) => *nics = json!(Vec::<Nic>::deserialize(&*nics).ok()?),
+                (Type::Nics, nics) => {
+                    let printed = Vec::<NicSettings>::deserialize(&*nics).ok()?;
+                    *nics = printed.into_iter().map(|nic| json!(nic.canonical())).collect();
+                }
                 (Type::Image, image) => {
                     let name = if is_blank(&image["reference"]) { "template" } else { "reference" };
                     *image = image[name].take();
@@ -71,6 +105,10 @@ impl Settings {
     }
 
     pub fn nics(&self) -> Vec<Nic> {
+        self.get("nics")
+    }
+
+    pub fn nic_settings(&self) -> Vec<NicSettings> {
         self.get("nics")
     }
 
@@ -135,9 +173,10 @@ pub fn show(key: &str, value: &Value) -> String {
         }
         (Value::Object(entries), _) => {
             let entries = entries.iter().filter(|(_, value)| key != "nics" || !is_blank(value));
+            let inner = if key == "nics" { key } else { "" };
             format!(
                 "{{{}}}",
-                joined(entries.map(|(name, value)| format!("{name}: {}", show("", value))).collect())
+                joined(entries.map(|(name, value)| format!("{name}: {}", show(inner, value))).collect())
             )
         }
         _ => value.to_string(),

@@ -48,6 +48,10 @@ impl Action {
 pub enum Phase {
     Stop,
     Networks,
+    /// These may have another network as their exit.
+    PrivateNetworks,
+    Firewalls,
+    Secrets,
     Volumes,
     /// VMs give up the devices that other VMs get.
     Release,
@@ -56,7 +60,8 @@ pub enum Phase {
     OwnDisks,
     Groups,
     BackupPlans,
-    Start,
+    /// One round for each level of dependencies between containers.
+    Start(usize),
     Prune(Reverse<Kind>),
 }
 

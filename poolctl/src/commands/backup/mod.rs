@@ -7,6 +7,7 @@ mod restore_all;
 mod target;
 mod view;
 
+use crate::commands::labels::Labeled;
 use crate::{
     batch,
     cells::printable,
@@ -42,6 +43,7 @@ pub enum BackupCommand {
     #[command(subcommand)]
     Plan(plan::PlanCommand),
     /// Back up VMs, volumes, templates or the pool state now
+    #[command(alias = "create")]
     Run(RunArguments),
     /// List the repositories, or the backups of one source
     List {
@@ -104,8 +106,11 @@ pub enum BackupCommand {
 #[derive(Debug, Args)]
 pub struct RunArguments {
     /// Each VM, volume or template, or `pool/` for the pool state
-    #[arg(required = true, value_name = "SOURCE", value_parser = reference::name)]
+    #[arg(required_unless_present = "selector", value_name = "SOURCE", value_parser = reference::name)]
     sources: Vec<String>,
+    /// Back up each VM with matching labels, such as env=prod
+    #[arg(short = 'l', long, conflicts_with = "sources", value_parser = reference::selector)]
+    selector: Option<proto::labels::Selector>,
     /// Target to write to [default: the pool's only target]
     #[arg(long, value_parser = reference::name)]
     target: Option<String>,
@@ -277,7 +282,10 @@ fn backup_name(text: &str) -> Result<String, String> {
 }
 
 async fn back_up(arguments: RunArguments, session: &mut Session) -> Result<(), Failure> {
-    let RunArguments { sources, target, full, no_freeze, wait } = arguments;
+    let RunArguments { mut sources, selector, target, full, no_freeze, wait } = arguments;
+    if let Some(selector) = &selector {
+        sources.extend(Labeled::Vm.select(selector, session).await?.iter().map(|name| format!("vm/{name}")));
+    }
     let target = target.unwrap_or_default();
     let begin = async |session: &mut Session, source: String| {
         let request = RunBackupRequest { meta: new_meta(), source, target: target.clone(), full, no_freeze };

@@ -78,7 +78,7 @@ pub async fn run(command: LifecycleCommand, session: &mut Session) -> Result<(),
             session.output.list(list.revision, &containers.map(Row).collect::<Vec<_>>())
         }
         LifecycleCommand::Show(Names { names }) => vm::run(vm::VmCommand::Show { vms: names }, session).await,
-        LifecycleCommand::Start(Names { names }) => boot(names, IfRunning::Keep, session).await,
+        LifecycleCommand::Start(Names { names }) => start(names, session).await,
         LifecycleCommand::Restart(Names { names }) => boot(names, IfRunning::Reboot, session).await,
         LifecycleCommand::Stop { containers: Names { names }, force } => {
             for name in &names {
@@ -90,6 +90,9 @@ pub async fn run(command: LifecycleCommand, session: &mut Session) -> Result<(),
             let each = async |session: &mut Session, name: String| {
                 let vm = find(&name, &session.client).await?;
                 // The pool will refuse to delete a protected container, so it must keep running.
+                if !volumes {
+                    check_roots(&vm, &session.client).await?;
+                }
                 if force && vm.state != "stopped" && !vm.protected {
                     stop(&vm, &session.client).await?;
                 }
@@ -128,6 +131,10 @@ pub async fn find(name: &str, client: &Client) -> Result<v1::Vm, Failure> {
 enum IfRunning {
     Keep,
     Reboot,
+}
+
+pub(super) async fn start(names: Vec<String>, session: &mut Session) -> Result<(), Failure> {
+    boot(names, IfRunning::Keep, session).await
 }
 
 async fn boot(names: Vec<String>, if_running: IfRunning, session: &mut Session) -> Result<(), Failure> {
@@ -176,8 +183,7 @@ async fn delete(vm: String, session: &mut Session) -> Result<(), Failure> {
     let vm =
         call!(session.client, VmServiceClient, delete, v1::VmChangeRequest { meta: new_meta(), vm }).await?;
     // The own disks include the roots from before updates.
-    let is_root = |disk: &&String| vm.disks.iter().skip(1).all(|other| other != *disk);
-    let roots: Vec<String> = vm.own_disks.iter().filter(is_root).cloned().collect();
+    let roots = roots(&vm);
     for root in &roots {
         let request = v1::DeleteVolumeRequest { meta: new_meta(), volume: root.clone() };
         call!(session.client, VolumeServiceClient, delete, request).await.map_err(|failure| {
@@ -236,4 +242,33 @@ impl Object for Row {
             container::problem(vm),
         ]
     }
+}
+
+/// Returns the present root disk of a container, and those from before its updates.
+fn roots(vm: &v1::Vm) -> Vec<String> {
+    vm.own_disks.iter().filter(|disk| vm.disks.iter().skip(1).all(|other| other != *disk)).cloned().collect()
+}
+
+/// Fails if a root disk could not be deleted after its container.
+async fn check_roots(vm: &v1::Vm, client: &Client) -> Result<(), Failure> {
+    for root in roots(vm) {
+        let volume = call!(client, VolumeServiceClient, show, v1::VolumeRef { r#ref: root.clone() }).await?;
+        let (reason, cause, remedy) = match volume.snapshots.first() {
+            _ if volume.protected && !vm.protected => {
+                ("PROTECTED", "is protected".to_owned(), "remove its protection first")
+            }
+            Some(snapshot) => {
+                ("VOLUME_HAS_SNAPSHOTS", format!("has the snapshot {snapshot}"), "delete its snapshots first")
+            }
+            None => continue,
+        };
+        return Err(Failure::new(
+            Exit::Blocked,
+            reason,
+            format!("container {}", vm.name),
+            format!("its root disk {root} {cause}"),
+        )
+        .with_remedy(remedy));
+    }
+    Ok(())
 }

@@ -1,10 +1,12 @@
 //! The `poolctl container` commands. A container is a VM, so the `vm` commands work for it too.
 
 mod copy;
+mod docker_options;
 mod exec;
 mod lifecycle;
 mod logs;
 mod options;
+mod ports;
 pub(crate) mod pull;
 pub(crate) mod registry;
 mod remote;

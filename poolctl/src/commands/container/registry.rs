@@ -3,7 +3,7 @@
 use crate::{
     batch,
     client::{call, new_meta},
-    commands::admin::user::read_password,
+    commands::admin::{upgrade::require_level, user::read_password},
     failure::Failure,
     input::{STANDARD, read_value},
     output::Object,
@@ -11,8 +11,9 @@ use crate::{
     session::Session,
 };
 use clap::{Args, Subcommand};
+use proto::Feature;
 use proto::v1::{
-    AddRegistryRequest, DeleteRegistryRequest, ListRegistriesRequest, Registry,
+    AddRegistryRequest, DeleteRegistryRequest, ListRegistriesRequest, Registry, ShareRegistryRequest,
     registry_service_client::RegistryServiceClient,
 };
 use std::io::{self, IsTerminal as _};
@@ -32,6 +33,15 @@ pub enum RegistryCommand {
         /// HOST or HOST:PORT of each registry
         #[arg(required = true, value_name = "REGISTRY", value_parser = host)]
         hosts: Vec<String>,
+    },
+    /// Set which limited roles may pull with a registry's login
+    Share {
+        /// Host of the registry
+        #[arg(value_name = "REGISTRY", value_parser = host)]
+        host: String,
+        /// Selector of each role, such as team=shop; or `all` or `none`
+        #[arg(required = true, value_name = "SELECTOR")]
+        selectors: Vec<String>,
     },
 }
 
@@ -55,6 +65,9 @@ pub struct AddArguments {
     /// File with the registry's CA in PEM format, if the hosts don't trust it
     #[arg(long, value_name = "FILE")]
     ca_file: Option<PathBuf>,
+    /// Selector of a limited role that may use the login, or `all`; may be repeated [default: none]
+    #[arg(long, value_name = "SELECTOR")]
+    share: Vec<String>,
 }
 
 /// Also accepts a registry's https URL, as `docker login` does.
@@ -71,6 +84,14 @@ fn host(text: &str) -> Result<String, String> {
 pub async fn run(command: RegistryCommand, session: &mut Session) -> Result<(), Failure> {
     match command {
         RegistryCommand::Add(arguments) => add(arguments, session).await,
+        RegistryCommand::Share { host, selectors } => {
+            let request = ShareRegistryRequest { meta: new_meta(), host, shared_with: selectors };
+            let registry = call!(session.client, RegistryServiceClient, share, request).await?;
+            session.output.changed(
+                &registry,
+                &format!("registry {} is shared with {}", registry.host, registry.shared_with.join(" ")),
+            )
+        }
         RegistryCommand::List => {
             let list =
                 call!(session.client, RegistryServiceClient, list, ListRegistriesRequest::default()).await?;
@@ -88,7 +109,10 @@ pub async fn run(command: RegistryCommand, session: &mut Session) -> Result<(), 
 }
 
 async fn add(arguments: AddArguments, session: &mut Session) -> Result<(), Failure> {
-    let AddArguments { host, user, password_file, password_stdin, plain_http, ca_file } = arguments;
+    let AddArguments { host, user, password_file, password_stdin, plain_http, ca_file, share } = arguments;
+    if !share.is_empty() {
+        require_level(session, Feature::ContainerApplications, "--share").await?;
+    }
     let ca_pem = read_value("--ca-file", ca_file).await?.unwrap_or_default();
     let is_piped = password_stdin || !io::stdin().is_terminal();
     let password = match password_file.or(is_piped.then(|| STANDARD.into())) {
@@ -97,14 +121,15 @@ async fn add(arguments: AddArguments, session: &mut Session) -> Result<(), Failu
         file => read_value("--password-file", file).await?.unwrap_or_default(),
     };
     let user = user.unwrap_or_default();
-    let request = AddRegistryRequest { meta: new_meta(), host, user, password, plain_http, ca_pem };
+    let request =
+        AddRegistryRequest { meta: new_meta(), host, user, password, plain_http, ca_pem, shared_with: share };
     let registry = call!(session.client, RegistryServiceClient, add, request).await?;
     session.output.changed(&registry, &format!("registry {} added", registry.host))
 }
 
 impl Object for Registry {
     const KIND: &'static str = "Registry";
-    const COLUMNS: &'static [&'static str] = &["NAME", "USER", "CONNECTION"];
+    const COLUMNS: &'static [&'static str] = &["NAME", "USER", "CONNECTION", "SHARED WITH"];
     const WIDE: &'static [&'static str] = &[];
 
     fn name(&self) -> String {
@@ -117,6 +142,6 @@ impl Object for Registry {
             (false, true) => "https, private CA",
             (false, false) => "https",
         };
-        vec![self.host.clone(), self.user.clone(), connection.to_owned()]
+        vec![self.host.clone(), self.user.clone(), connection.to_owned(), self.shared_with.join(" ")]
     }
 }

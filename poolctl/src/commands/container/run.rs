@@ -1,10 +1,12 @@
 //! The `poolctl container run` command.
 
 use super::{
+    docker_options::DockerOptions,
     options::{Health, Options, Resources},
+    ports,
     pull::Policy,
     source::Source,
-    startup, values,
+    startup,
 };
 use crate::{
     client::{call, new_meta},
@@ -15,7 +17,7 @@ use crate::{
             from::provision,
             nics::{self, NewNics},
             pc::Machine,
-            settings::CommonSettings,
+            settings::{CommonSettings, require_support},
         },
     },
     failure::{Exit, Failure},
@@ -27,11 +29,13 @@ use crate::{
 use clap::Args;
 use proto::{
     ByteCount, Feature,
+    nic::Forward,
     v1::{self, vm_service_client::VmServiceClient},
 };
 
 /// Arguments of `poolctl container run`.
 #[derive(Debug, Args)]
+#[command(after_help = nics::OPTIONS_HELP)]
 pub struct RunArguments {
     /// Name of the new container
     #[arg(value_parser = reference::name)]
@@ -40,7 +44,7 @@ pub struct RunArguments {
     #[arg(value_name = "IMAGE|TEMPLATE", value_parser = reference::name)]
     image: String,
     /// Network to attach a NIC to, with its options; may be repeated or a comma-separated list [default: none]
-    #[arg(long = "net", alias = "network", value_name = "NETWORK[,mac=MAC]", value_parser = nics::new_nics)]
+    #[arg(long = "net", alias = "network", value_name = "NETWORK[,OPTIONS]", value_parser = nics::new_nics)]
     nets: Vec<NewNics>,
     #[command(flatten)]
     options: Options,
@@ -70,9 +74,12 @@ pub struct RunArguments {
     /// Has no effect: a container always runs in the background
     #[arg(short = 'd', long = "detach")]
     _detach: bool,
-    /// Not supported: a container has its own address instead
-    #[arg(short = 'p', long = "port", alias = "publish", value_name = "PORTS", value_parser = values::port)]
-    _port: Option<String>,
+    /// Port to forward from the outside address of its network; may be repeated. Without --net, the container joins the
+    /// private network `default`
+    #[arg(short = 'p', long = "port", alias = "publish", value_name = "[PUBLIC:]PORT[/udp]", value_parser = ports::parse)]
+    ports: Vec<Forward>,
+    #[command(flatten)]
+    _docker: DockerOptions,
 }
 
 pub async fn run(arguments: RunArguments, session: &mut Session) -> Result<(), Failure> {
@@ -85,11 +92,12 @@ pub async fn run(arguments: RunArguments, session: &mut Session) -> Result<(), F
     let Source { template, image } = Source::resolve(&arguments.image, arguments.pull, session).await?;
     arguments.health.apply(&mut container, &image)?;
     let spec = v1::VmSpec {
-        nics: nics::all(arguments.nets),
+        nics: ports::publish(nics::all(arguments.nets), &arguments.ports, session).await?,
         machine: arguments.machine.map(reference::word),
         container: Some(Box::new(container)),
         ..arguments.resources.over(arguments.settings.into())
     };
+    require_support(session, &spec).await?;
     let request = v1::CreateVmFromTemplateRequest {
         meta: new_meta(),
         name: name.clone(),
@@ -112,7 +120,8 @@ pub async fn run(arguments: RunArguments, session: &mut Session) -> Result<(), F
     let remedy = format!(
         "correct it with `poolctl container update {name}`, or delete it with `poolctl container rm --force {name}`"
     );
-    startup::report(&name, &remedy, session).await
+    startup::report(&name, &remedy, session).await?;
+    ports::report(&vm, session).await
 }
 
 /// Rejects a name that is in use before the pull, which may take minutes.

@@ -81,7 +81,10 @@ enum Reset {
 impl Removals {
     fn apply(&self, spec: &mut v1::ContainerSpec) -> Result<(), Failure> {
         remove(&mut spec.mounts, &self.remove_volume, "--remove-volume", |mount| &mount.volume)?;
-        remove(&mut spec.secrets, &self.remove_secret, "--remove-secret", |secret| secret)?;
+        let with_file =
+            |name| spec.secrets.iter().find(|it| it.starts_with(&format!("{name}:"))).unwrap_or(name).clone();
+        let secrets: Vec<String> = self.remove_secret.iter().map(with_file).collect();
+        remove(&mut spec.secrets, &secrets, "--remove-secret", |secret| secret)?;
         remove(&mut spec.files, &self.remove_file, "--remove-file", |file| &file.path)?;
         let process = spec.process.get_or_insert_default();
         let mut env = std::mem::take(&mut process.env).into_iter().collect();
@@ -183,6 +186,9 @@ pub async fn run(arguments: UpdateArguments, session: &mut Session) -> Result<()
         wait::task(client, TaskId(task.id), &format!("container {name}"), &format!("updating {name}"))
             .await?;
     }
+    if arguments.undo && vm.host.is_empty() && has_failed(&vm) {
+        return super::lifecycle::start(vec![vm.name], session).await;
+    }
     if vm.host.is_empty() {
         let sentence = format!("container {name} updated; start it with `poolctl container start {name}`");
         return session.output.changed(&find(name, client).await?, &sentence);
@@ -192,6 +198,15 @@ pub async fn run(arguments: UpdateArguments, session: &mut Session) -> Result<()
         false => format!("poolctl container logs {name}"),
     };
     startup::report(name, &remedy, session).await
+}
+
+/// Returns whether a container is off although nobody stopped it. These exit codes mean that its command can't start.
+fn has_failed(vm: &v1::Vm) -> bool {
+    vm.state == "failed"
+        || vm
+            .container
+            .as_ref()
+            .is_some_and(|it| matches!(it.exit_code, Some(125..=127)) && !it.problem.is_empty())
 }
 
 async fn resize(name: &str, spec: &v1::VmSpec, client: &Client) -> Result<(), Failure> {

@@ -85,13 +85,6 @@ pub fn sha256(content: &[u8]) -> String {
     digest(&SHA256, content).as_ref().iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// Rejects any value of `--port`.
-pub fn port(_: &str) -> Result<String, &'static str> {
-    Err(
-        "ports can't be published on a host; with --net NETWORK, the container has its own address with all ports",
-    )
-}
-
 fn bad_file(path: &Path, cause: impl Display) -> Failure {
     Failure::new(Exit::Usage, "BAD_FILE", format!("file {}", path.display()), cause.to_string())
 }

@@ -40,6 +40,8 @@ const STATES: [&str; 7] = ["joining", "up", "cordoned", "draining", "maintenance
 /// `poolctl host …`
 #[derive(Debug, Subcommand)]
 pub enum HostCommand {
+    /// Create a token for a new host, and print the command that joins it
+    Add(token::Lifetime),
     /// Manage join tokens
     #[command(subcommand)]
     Token(TokenCommand),
@@ -102,6 +104,7 @@ pub enum HostCommand {
     /// Put a host into maintenance: migrate all its VMs away and wait until it is empty
     ///
     /// If any VM can't be migrated, nothing is migrated, and the command names the VM and the reason.
+    #[command(aliases = ["maintenance", "enter-maintenance"])]
     Drain {
         /// Full name or ID of each host
         #[arg(required = true, value_name = "HOST", value_parser = reference::name)]
@@ -192,6 +195,7 @@ pub async fn run(command: HostCommand, session: &mut Session) -> Result<(), Fail
     match command {
         HostCommand::Link(command) => link::run(command, session).await,
         HostCommand::Maintain(arguments) => maintain::run(arguments, session).await,
+        HostCommand::Add(lifetime) => token::run(TokenCommand::Create(lifetime), session).await,
         HostCommand::Token(command) => token::run(command, session).await,
         HostCommand::List { labels, state } => {
             let mut hosts =

@@ -10,7 +10,7 @@ use crate::{
     reference,
     session::Session,
 };
-use clap::Subcommand;
+use clap::{Args, Subcommand};
 use proto::{
     TokenId,
     v1::{
@@ -24,11 +24,7 @@ use std::time::Duration;
 #[derive(Debug, Subcommand)]
 pub enum TokenCommand {
     /// Create a token for `poold join`; it is displayed only once
-    Create {
-        /// Time until the token expires
-        #[arg(long, value_name = "DURATION", default_value = "3h", value_parser = reference::duration_s)]
-        ttl: Duration,
-    },
+    Create(Lifetime),
     /// List join tokens, without their secrets
     List,
     /// Revoke a join token
@@ -39,13 +35,21 @@ pub enum TokenCommand {
     },
 }
 
+/// The options of a new join token.
+#[derive(Debug, Args)]
+pub struct Lifetime {
+    /// Time until the token expires
+    #[arg(long, value_name = "DURATION", default_value = "3h", value_parser = reference::duration_s)]
+    ttl: Duration,
+}
+
 /// Runs a `poolctl host token` subcommand.
 ///
 /// # Errors
 /// Fails if the pool is unreachable or rejects the request.
 pub async fn run(command: TokenCommand, session: &mut Session) -> Result<(), Failure> {
     match command {
-        TokenCommand::Create { ttl } => {
+        TokenCommand::Create(Lifetime { ttl }) => {
             let request = CreateJoinTokenRequest { meta: new_meta(), ttl_seconds: ttl.as_secs() };
             let token = call!(session.client, HostServiceClient, create_join_token, request).await?;
             // Print only the token on standard output, so that scripts can capture it.

@@ -32,6 +32,9 @@ pub enum EventCommand {
         /// First revision to print
         #[arg(long, value_name = "REVISION", default_value_t, value_parser = reference::whole(0, u64::MAX))]
         from: u64,
+        /// Show only this many of the newest entries
+        #[arg(long, value_name = "NUMBER", value_parser = reference::whole(1, u32::MAX))]
+        last: Option<u32>,
     },
 }
 
@@ -43,7 +46,7 @@ pub async fn run(command: EventCommand, session: &mut Session) -> Result<(), Fai
     let from = match command {
         EventCommand::List(filter) => return list(filter, session).await,
         EventCommand::Watch { from } => from,
-        EventCommand::Audit { from } => return audit(from, session).await,
+        EventCommand::Audit { from, last } => return audit(from, last, session).await,
     };
     let from = match from {
         Some(from) => from,
@@ -93,9 +96,10 @@ async fn list(filter: Filter, session: &mut Session) -> Result<(), Failure> {
     session.output.list(answer.revision, &answer.events)
 }
 
-async fn audit(from_revision: u64, session: &mut Session) -> Result<(), Failure> {
+async fn audit(from_revision: u64, last: Option<u32>, session: &mut Session) -> Result<(), Failure> {
     let request = AuditRequest { from_revision, ..AuditRequest::default() };
-    let answer = call!(session.client, EventServiceClient, audit, request).await?;
+    let mut answer = call!(session.client, EventServiceClient, audit, request).await?;
+    keep_last(&mut answer.records, last);
     session.output.list(answer.revision, &answer.records)
 }
 
@@ -147,7 +151,8 @@ impl Object for v1::Event {
 impl Object for v1::AuditRecord {
     const KIND: &'static str = "AuditRecord";
     const COLUMNS: &'static [&'static str] = &["TIME", "BY", "ACTION", "OBJECT"];
-    const WIDE: &'static [&'static str] = &["REVISION", "REQUEST"];
+    const WIDE: &'static [&'static str] = &["REVISION", "REQUEST", "DETAIL"];
+    const WHEN_SET: &'static [&'static str] = &["DETAIL"];
 
     fn name(&self) -> String {
         self.revision.to_string()
@@ -161,6 +166,7 @@ impl Object for v1::AuditRecord {
             self.object.clone(),
             self.revision.to_string(),
             self.request_id.clone(),
+            crate::cells::printable(&self.detail),
         ]
     }
 }

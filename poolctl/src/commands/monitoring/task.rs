@@ -171,6 +171,7 @@ impl Object for v1::Task {
     const COLUMNS: &'static [&'static str] =
         &["ID", "OPERATION", "OBJECTS", "STATE", "DONE", "PHASE", "ERROR"];
     const WIDE: &'static [&'static str] = &["BY", "EXECUTOR", "CREATED", "DEADLINE", "ENDED"];
+    const WHEN_SET: &'static [&'static str] = &["BY", "CREATED"];
 
     fn name(&self) -> String {
         TaskId(self.id).to_string()

@@ -1,5 +1,8 @@
-//! The `poolctl net` commands: manage the bridge, VLAN and NAT networks of VMs.
+//! The `poolctl net` commands: manage the networks of VMs.
 
+pub mod firewall;
+mod forward;
+mod private;
 mod set;
 
 use crate::{
@@ -12,6 +15,7 @@ use crate::{
     session::Session,
 };
 use clap::{Args, Subcommand, ValueEnum};
+use private::PrivateArguments;
 use proto::{
     Ipv4Range, Ipv4Subnet, NetworkId,
     settings::NetworkSetting,
@@ -27,6 +31,10 @@ use std::net::Ipv4Addr;
 #[derive(Debug, Subcommand)]
 pub enum NetCommand {
     /// Create a network on all hosts
+    #[command(
+        override_usage = "poolctl net create [OPTIONS] <--bridge <BRIDGE>|--vlan <ID>|--nat <CIDR>> <NAME>
+       poolctl net create [OPTIONS] <NAME> --private [CIDR]"
+    )]
     Create(NetArguments),
     /// List networks
     List,
@@ -44,6 +52,9 @@ pub enum NetCommand {
         #[arg(required = true, value_name = "NETWORK", value_parser = reference::name)]
         networks: Vec<String>,
     },
+    /// Forward ports from a network's outside address to VMs
+    #[command(subcommand)]
+    Forward(forward::ForwardCommand),
 }
 
 /// Arguments of `poolctl net create`.
@@ -75,13 +86,15 @@ pub struct NetArguments {
     /// Address or range never to assign to a VM; may be repeated or a comma-separated list
     #[arg(long, value_name = "ADDRESSES", value_delimiter = ',')]
     pub exclude: Vec<Ipv4Range>,
-    /// IPv6 mode for guests [default: lan]
+    /// IPv6 mode for guests [default: lan; off on a private network]
     #[arg(long, value_enum, conflicts_with = "nat")]
     pub ipv6: Option<Ipv6>,
-    /// With --nat: host, link-local or metadata address or range that guests may reach; may be repeated or a
+    /// With --nat or --exit host: host, link-local or metadata address or range that guests may reach; may be repeated or a
     /// comma-separated list [default: none]
     #[arg(long, value_name = "ADDRESSES", value_delimiter = ',', conflicts_with_all = ["bridge", "vlan"])]
     pub open: Vec<Ipv4Range>,
+    #[command(flatten)]
+    settings: PrivateArguments,
 }
 
 /// IPv6 mode of a network.
@@ -91,6 +104,8 @@ pub enum Ipv6 {
     Lan,
     /// Disable IPv6
     Off,
+    /// On a private network: advertise a unique local prefix
+    Ula,
 }
 
 /// Link type of a new network: bridge, VLAN or NAT.
@@ -106,6 +121,9 @@ pub struct LinkArguments {
     /// Put VMs in this subnet behind NAT on each host; intended for labs
     #[arg(long, value_name = "CIDR")]
     pub nat: Option<Ipv4Subnet>,
+    /// Connect VMs across all hosts, behind a router [default subnet: a free /24]
+    #[arg(long, value_name = "CIDR")]
+    pub private: Option<Option<Ipv4Subnet>>,
 }
 
 /// Runs a `poolctl net` subcommand.
@@ -117,6 +135,7 @@ pub async fn run(command: NetCommand, session: &mut Session) -> Result<(), Failu
         NetCommand::Create(arguments) => {
             let warned = arguments.link.nat.and_then(public_subnet_warning);
             let request = request(arguments);
+            private::require_support(session, request.private.as_ref()).await?;
             let network = call!(session.client, NetworkServiceClient, create, request).await?;
             let name = &network.name;
             let sentence = format!(
@@ -128,6 +147,7 @@ pub async fn run(command: NetCommand, session: &mut Session) -> Result<(), Failu
             warn(&network);
             session.output.changed(&network, &sentence)
         }
+        NetCommand::Forward(command) => forward::run(command, session).await,
         NetCommand::List => {
             let list =
                 call!(session.client, NetworkServiceClient, list, ListNetworksRequest::default()).await?;
@@ -164,7 +184,8 @@ pub fn warn(network: &v1::Network) {
 }
 
 fn request(arguments: NetArguments) -> CreateNetworkRequest {
-    let NetArguments { name, link, uplink, subnet, gateway, dns, range, exclude, ipv6, open } = arguments;
+    let NetArguments { name, link, uplink, subnet, gateway, dns, range, exclude, ipv6, open, settings } =
+        arguments;
     CreateNetworkRequest {
         meta: new_meta(),
         name,
@@ -172,7 +193,13 @@ fn request(arguments: NetArguments) -> CreateNetworkRequest {
         uplink: uplink.unwrap_or_default(),
         vlan: link.vlan.map_or(0, u32::from),
         nat: link.nat.is_some(),
-        subnet: link.nat.or(subnet).map(|subnet| subnet.to_string()).unwrap_or_default(),
+        private: settings.message().or(link.private.map(|_| Default::default())),
+        subnet: link
+            .nat
+            .or(link.private.flatten())
+            .or(subnet)
+            .map(|subnet| subnet.to_string())
+            .unwrap_or_default(),
         gateway: gateway.map(|gateway| gateway.to_string()).unwrap_or_default(),
         dns: dns.iter().map(ToString::to_string).collect(),
         range: range.map(|range| range.to_string()).unwrap_or_default(),
@@ -237,6 +264,10 @@ impl Object for v1::Network {
 
     fn name(&self) -> String {
         self.name.clone()
+    }
+
+    fn details(&self) -> Vec<(&'static str, String)> {
+        private::rows(self)
     }
 
     fn cells(&self) -> Vec<String> {

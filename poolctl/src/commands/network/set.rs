@@ -1,6 +1,10 @@
 //! The `poolctl net set` command: changes a network's settings.
 
-use super::{Ipv6, warn};
+use super::{
+    Ipv6,
+    private::{PrivateArguments, require_support},
+    warn,
+};
 use crate::{
     client::{call, new_meta},
     failure::Failure,
@@ -20,7 +24,7 @@ const NONE: &str = "none";
 
 /// Arguments of `poolctl net set`. Omitted settings stay unchanged.
 #[derive(Debug, Args)]
-#[command(group = clap::ArgGroup::new("change").required(true).multiple(true))]
+#[command(group = clap::ArgGroup::new("change").required(true).multiple(true).args(PrivateArguments::IDS))]
 // Override clap's usage line, which would list all options of the `change` group as if each were required.
 #[command(override_usage = "poolctl net set [OPTIONS] <NETWORK>")]
 pub struct SetArguments {
@@ -62,6 +66,11 @@ pub struct SetArguments {
     /// no exception; may be repeated or a comma-separated list
     #[arg(long, group = "change", value_name = "ADDRESSES", value_parser = range, value_delimiter = ',')]
     pub open: Vec<Setting>,
+    /// Convert a NAT network into a private one; stop its VMs first
+    #[arg(long, group = "change")]
+    private: bool,
+    #[command(flatten)]
+    settings: PrivateArguments,
 }
 
 /// The validated value of a network setting, as the text that the API expects. An empty string clears the setting.
@@ -95,6 +104,7 @@ fn address(text: &str) -> Result<Setting, Box<dyn Error + Send + Sync>> {
 /// Fails if the pool is unreachable or rejects the request.
 pub async fn run(arguments: SetArguments, session: &mut Session) -> Result<(), Failure> {
     let request = request(arguments);
+    require_support(session, request.private.as_ref()).await?;
     let network = call!(session.client, NetworkServiceClient, set, request).await?;
     warn(&network);
     let sentence = match network.pending_vms.as_slice() {
@@ -122,6 +132,8 @@ fn request(arguments: SetArguments) -> SetNetworkRequest {
         exclude,
         ipv6,
         open,
+        private,
+        settings,
     } = arguments;
     let given = |settings: &[Setting]| {
         let given = settings.iter().map(|Setting(text)| text.clone());
@@ -129,6 +141,7 @@ fn request(arguments: SetArguments) -> SetNetworkRequest {
     };
     SetNetworkRequest {
         meta: new_meta(),
+        private: settings.message().or(private.then(Default::default)),
         network,
         name,
         bridge,

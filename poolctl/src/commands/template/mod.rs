@@ -237,7 +237,13 @@ pub async fn run(command: TemplateCommand, session: &mut Session) -> Result<(), 
             };
             let send =
                 |channel, parts| async move { TemplateServiceClient::new(channel).import(parts).await };
-            let task = upload(session, header, (&file, format), send).await?;
+            let task = upload(
+                session,
+                header,
+                crate::commands::volume::source::Image::at(&file, format.map(Into::into)),
+                send,
+            )
+            .await?;
             wait_until_ready(session, &task, name, metadata).await
         }
         TemplateCommand::Create { name, from_vm, settings } => {

@@ -93,7 +93,7 @@ pub fn nic_warning(request: &v1::SetVmRequest, vm: &v1::Vm) -> Option<String> {
     match seed_of(vm).filter(|_| vm.seed != "unread") {
         // A container's agent configures its NICs.
         _ if vm.container.is_some() => None,
-        Some(seed) if seed.network_config_bytes > 0 && !is_given => (adds || removes || !request.change_nics.is_empty())
+        Some(seed) if seed.network_config_bytes > 0 && !is_given => (adds || removes || request.change_nics.iter().any(|it| [&it.network, &it.mac, &it.ip] != [""; 3]))
             .then(|| {
                 format!(
                     "warning: the guest of {name} has a custom network configuration, which may not fit its NICs now; to replace it, \

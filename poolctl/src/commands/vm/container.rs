@@ -83,6 +83,17 @@ pub fn rows(vm: &v1::Vm) -> Vec<(&'static str, String)> {
         ("RESTARTS", status.restarts.to_string()),
         ("RESTART POLICY", spec.restart.clone()),
         ("VOLUMES", printable(&shell_line(spec.mounts.iter().map(mount)))),
+        (
+            "USED",
+            printable(
+                &status
+                    .used_percent
+                    .iter()
+                    .map(|(path, used)| format!("{path} {used} %"))
+                    .collect::<Vec<_>>()
+                    .join(", "),
+            ),
+        ),
         ("SECRETS", words(&spec.secrets)),
         ("FILES", printable(&shell_line(spec.files.iter().map(|file| file.path.clone())))),
         ("RESERVATION", bytes(spec.memory_reservation_bytes)),

@@ -31,6 +31,7 @@ pub const INSPECTION_LIMIT: std::time::Duration = std::time::Duration::from_secs
 
 /// Arguments of `poolctl vm create`.
 #[derive(Debug, Args)]
+#[command(after_help = nics::OPTIONS_HELP)]
 pub struct CreateArguments {
     /// Name of the new VM
     #[arg(value_parser = reference::name)]
@@ -48,7 +49,7 @@ pub struct CreateArguments {
     #[arg(long = "disk", value_name = "VOLUME|SIZE", value_parser = reference::name, value_delimiter = ',')]
     pub disks: Vec<String>,
     /// Network to attach a NIC to, with its options; may be repeated or a comma-separated list
-    #[arg(long = "net", value_name = "NETWORK[,mac=MAC]", value_parser = nics::new_nics)]
+    #[arg(long = "net", value_name = "NETWORK[,OPTIONS]", value_parser = nics::new_nics)]
     pub nets: Vec<NewNics>,
     /// MAC address of each NIC, in the order of --net; may be repeated or a comma-separated list [default: chosen by
     /// the pool]
@@ -90,7 +91,7 @@ pub async fn run(arguments: CreateArguments, session: &mut Session) -> Result<()
     } = arguments;
     let nics = with_macs(nics::all(nets), &macs)?;
     let memory_bytes = memory.map(|memory| sizes::whole("memory", memory));
-    let mut spec = v1::VmSpec::from(settings);
+    let mut spec = v1::VmSpec { nics, ..settings.into() };
     let metadata = metadata.check(session).await?.map(v1::Metadata::from);
     require_support(session, &spec).await?;
     let new_disk_bytes = take_sizes(&mut disks, session).await?;
@@ -101,7 +102,6 @@ pub async fn run(arguments: CreateArguments, session: &mut Session) -> Result<()
             disks,
             kernel,
             initrd,
-            nics,
             huge_pages: hugepages.then_some(true),
             ..spec
         };
@@ -118,7 +118,9 @@ pub async fn run(arguments: CreateArguments, session: &mut Session) -> Result<()
     if from.disk_size.is_some() {
         require_level(session, Feature::Q35, "--disk-size without --from").await?;
     }
-    let (nets, macs): (Vec<String>, Vec<String>) = nics.into_iter().map(|nic| (nic.network, nic.mac)).unzip();
+    let plain = spec.nics.iter().take_while(|nic| nic.options.is_none()).count();
+    let (nets, macs): (Vec<String>, Vec<String>) =
+        spec.nics.drain(..plain).map(|nic| (nic.network, nic.mac)).unzip();
     let request = CreateVmRequest {
         meta: new_meta(),
         name,
@@ -155,7 +157,7 @@ async fn send(request: CreateVmRequest, session: &mut Session) -> Result<(), Fai
     let made = call!(session.client, VmServiceClient, create, request, within limit).await;
     let vm = made.map_err(|failure| import_first(failure, |path| path.is_file()))?;
     warn_of_macs(&vm, &macs);
-    vm.notes.iter().for_each(|note| warning(&format!("vm {}: {note}", vm.name)));
+    pc::warn_of_notes(&vm);
     if let Some(reason) = pc::why_q35(&newer, &vm) {
         warning(&reason);
     }

@@ -247,6 +247,7 @@ pub async fn provision(request: CreateVmFromTemplateRequest, session: &Session) 
     wait::task(&session.client, TaskId(task.id), &format!("vm {name}"), &format!("creating {name}")).await?;
     let vm = call!(session.client, VmServiceClient, show, VmRef { r#ref: name }).await?;
     warn_of_macs(&vm, &macs);
+    pc::warn_of_notes(&vm);
     if let Some(reason) = pc::why_q35(&spec, &vm) {
         warning(&reason);
     }
@@ -345,6 +346,8 @@ mod tests {
     #[test]
     fn the_last_line_says_how_to_log_in_or_how_to_find_out() {
         let nic = |ip: &str| v1::Nic {
+            options: None,
+            filter: None,
             network: "lan".into(),
             mac: "0a:01".into(),
             ip: ip.into(),

@@ -6,13 +6,14 @@ use crate::{
 use clap::Args;
 use proto::v1::ListVmsResponse;
 
-const STATES: [&str; 9] = [
+const STATES: [&str; 10] = [
     "running",
     "starting",
     "stopping",
     "stopped",
     "paused",
     "suspended",
+    "importing",
     "migrating",
     "recovering",
     "failed",

@@ -232,7 +232,10 @@ pub enum VmCommand {
     ///
     /// The guest must run qemu-guest-agent.
     SshKey(SshKeyArguments),
-    /// Import VMs from another hypervisor's appliance (.ova or .ovf file)
+    /// Import VMs from Proxmox, VMware, libvirt or an appliance
+    ///
+    /// With --warm, the disks are copied while the source runs. Repeat that at will, try the copy with --test, and finish
+    /// with --cutover. The disks of the source are never changed.
     Import(ImportArguments),
     /// Export a VM with its disks as an appliance (.ova) for other hypervisors
     Export(ExportArguments),
@@ -417,6 +420,8 @@ impl Object for v1::Vm {
         "DESCRIPTION",
     ];
     const WHEN_SET: &'static [&'static str] = &["LABELS"];
+    const TECHNICAL: &'static [&'static str] = &["EPOCH", "HOME", "SEED"];
+    const LONG: &'static [&'static str] = &["CMDLINE", "NICS", "BOOT", "GUEST", "MACHINE", "DESCRIPTION"];
 
     fn name(&self) -> String {
         self.name.clone()
@@ -457,7 +462,7 @@ impl Object for v1::Vm {
     }
 
     fn details(&self) -> Vec<(&'static str, String)> {
-        container::rows(self)
+        [container::rows(self), nics::rows(self), import::rows(self)].concat()
     }
 }
 
@@ -509,6 +514,8 @@ mod tests {
     #[test]
     fn an_address_that_the_guest_has_named_stands_in_for_the_pools() {
         let named = |ip: &str| v1::Nic {
+            options: None,
+            filter: None,
             network: "lan".into(),
             mac: "0a:01".into(),
             ip: ip.into(),

@@ -7,8 +7,8 @@ use clap::{
 };
 use proto::{
     pc::{
-        BootDevice, DiskModel, DiskProfile, DisplayProtocol, Firmware, GuestOs, MACHINE_TYPE_DEFAULT,
-        NicModel, UnknownChoice, is_machine_type,
+        BootDevice, CpuModel, DiskModel, DiskProfile, DisplayProtocol, Firmware, GuestOs,
+        MACHINE_TYPE_DEFAULT, NicModel, UnknownChoice, is_machine_type,
     },
     v1,
 };
@@ -45,7 +45,7 @@ pub struct PcSettings {
     #[arg(long, value_name = "on|off", num_args = 0..=1, default_missing_value = "on", value_parser = BoolishValueParser::new(), help_heading = HEADING)]
     tpm: Option<bool>,
     /// ISO image to insert into an empty or new CD drive; may be repeated or a comma-separated list
-    #[arg(long = "cdrom", value_name = "IMAGE", value_parser = reference::name, value_delimiter = ',', help_heading = HEADING)]
+    #[arg(long = "cdrom", alias = "iso", value_name = "IMAGE", value_parser = reference::name, value_delimiter = ',', help_heading = HEADING)]
     cdroms: Vec<String>,
     /// Boot order, as a comma-separated list [default for a new VM: disk,cdrom]
     #[arg(long, value_name = "DEVICE", value_parser = PossibleValuesParser::new(BootDevice::NAMES), value_delimiter = ',', help_heading = HEADING)]
@@ -53,7 +53,7 @@ pub struct PcSettings {
     /// Display protocol; a VM with spice also has vnc [default for a new VM: vnc]
     #[arg(long, value_parser = PossibleValuesParser::new(DisplayProtocol::NAMES), help_heading = HEADING)]
     display: Option<String>,
-    /// Model of all disks or of one: virtio, sata, pvscsi or lsi-sas; may be repeated [default for a new VM: virtio for
+    /// Model of all disks or of one: virtio, virtio-scsi, sata, pvscsi or lsi-sas; may be repeated [default for a new VM: virtio for
     /// linux, otherwise sata]
     #[arg(long, value_name = "[VOLUME=]MODEL", value_parser = model::<DiskModel>, help_heading = HEADING)]
     disk_model: Vec<ModelChoice>,
@@ -67,7 +67,7 @@ pub struct PcSettings {
     /// Time zone of the hardware clock, such as Europe/Berlin; Windows expects its own [default for a new VM: UTC]
     #[arg(long, value_name = "ZONE", help_heading = HEADING)]
     timezone: Option<String>,
-    /// QEMU machine type [default for a new VM: pc-q35-7.2]
+    /// QEMU machine type [default for a new VM: the newest that all hosts have]
     #[arg(long, value_name = "TYPE", value_parser = machine_type, help_heading = HEADING)]
     machine_type: Option<String>,
     /// Firmware image; suspend BitLocker before changing it [default for a new VM: the newest]
@@ -76,6 +76,21 @@ pub struct PcSettings {
     /// Boot loader that gets an entry in new UEFI variables, such as \EFI\debian\shimx64.efi [default: found on the disks]
     #[arg(long, value_name = "LOADER", help_heading = HEADING)]
     efi_loader: Option<String>,
+    /// Processor family, model and name; --cpu-profile selects the features [default for a new VM: host]
+    #[arg(long, value_name = "MODEL", value_parser = PossibleValuesParser::new(CpuModel::NAMES), help_heading = HEADING)]
+    cpu_model: Option<String>,
+    /// Serial number in SMBIOS, or `uuid` for the system UUID [default for a new VM: uuid]
+    #[arg(long, alias = "serial", value_name = "TEXT", help_heading = HEADING)]
+    serial_number: Option<String>,
+    /// System UUID in SMBIOS, on which licences may depend [default for a new VM: a new one]
+    #[arg(long, help_heading = HEADING)]
+    uuid: Option<uuid::Uuid>,
+    /// At each boot, add the firmware image's Secure Boot certificates that the VM lacks; suspend BitLocker first
+    #[arg(long, value_name = "on|off", num_args = 0..=1, default_missing_value = "on", value_parser = BoolishValueParser::new(), help_heading = HEADING)]
+    update_keys: Option<bool>,
+    /// Place the NICs so that Linux gives them these names, in order, such as ens18,enp1s0
+    #[arg(long, value_name = "NAMES", help_heading = HEADING)]
+    nic_names: Option<String>,
 }
 
 /// The model of one device, or of all devices of a kind.
@@ -122,6 +137,11 @@ impl PcSettings {
             machine_type: self.machine_type,
             firmware_image: self.firmware_image,
             efi_loader: self.efi_loader,
+            cpu_model: self.cpu_model,
+            serial_number: self.serial_number,
+            uuid: self.uuid.map(String::from),
+            update_keys: self.update_keys,
+            nic_names: self.nic_names,
             disk_profile: self.disk_profile,
             ..v1::PcSpec::default()
         };
@@ -158,9 +178,11 @@ pub fn describe(vm: &v1::Vm) -> String {
         Some(format!("{}, os {}, {} ({})", pc.machine_type(), pc.os(), pc.firmware(), pc.firmware_image())),
         pc.secure_boot().then(|| "Secure Boot".to_owned()),
         pc.tpm().then(|| "TPM".to_owned()),
+        pc.cpu_model.as_ref().map(|model| format!("CPU model {model}")),
         Some(models("disks", pc.disk_model(), &pc.disk_models)),
         pc.disk_profile.as_ref().map(|profile| format!("disk profile {profile}")),
         Some(models("NICs", pc.nic_model(), &pc.nic_models)),
+        (!pc.nic_names().is_empty()).then(|| format!("NIC names {}", pc.nic_names())),
         Some(format!("{}, boot {}", pc.display(), words(&pc.boot))),
         (!pc.timezone().is_empty()).then(|| format!("clock {}", pc.timezone())),
     ];
@@ -185,6 +207,11 @@ pub fn hotplugs_disk(vm: &v1::Vm) -> bool {
         })
     };
     has_more(&spec.disks, spec.pc.as_ref(), &vm.disks) || has_more(&vm.disks, vm.pc.as_ref(), &spec.disks)
+}
+
+/// Prints the pool's warnings about a VM's machine.
+pub fn warn_of_notes(vm: &v1::Vm) {
+    vm.notes.iter().for_each(|note| crate::output::warning(&format!("vm {}: {note}", vm.name)));
 }
 
 #[cfg(test)]

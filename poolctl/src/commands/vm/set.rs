@@ -36,6 +36,7 @@ const HOTPLUG_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Arguments of `poolctl vm set`.
 #[derive(Debug, Args)]
+#[command(after_help = nics::OPTIONS_HELP)]
 pub struct SetArguments {
     /// Name or ID of the VM
     #[arg(value_parser = reference::name)]
@@ -57,9 +58,9 @@ pub struct SetArguments {
     #[arg(long = "remove-disk", value_name = "VOLUME", value_parser = reference::name, value_delimiter = ',')]
     remove_disks: Vec<String>,
     /// Network to attach another NIC to, with its options; may be repeated or a comma-separated list
-    #[arg(long = "add-net", value_name = "NETWORK[,mac=MAC]", value_parser = nics::new_nics)]
+    #[arg(long = "add-net", value_name = "NETWORK[,OPTIONS]", value_parser = nics::new_nics)]
     add_nets: Vec<NewNics>,
-    /// NIC to change, identified by network or MAC address and followed by net=NETWORK or mac=MAC, such as lan,net=dmz;
+    /// NIC to change, identified by network or MAC address and followed by net=NETWORK or options, such as lan,net=dmz;
     /// may be repeated
     #[arg(long = "nic", value_name = "NIC,OPTIONS", value_parser = nics::change)]
     change_nics: Vec<v1::NicChange>,
@@ -180,6 +181,9 @@ pub async fn run(arguments: SetArguments, session: &mut Session) -> Result<(), F
     if request.seed.is_some() || !request.change_nics.is_empty() {
         require_level(session, Feature::GuestSettings, "--nic, --ssh-key and --network-config").await?;
     }
+    if request.change_nics.iter().any(|it| it.options.is_some()) {
+        require_level(session, Feature::GuestNetworks, "NIC options").await?;
+    }
     if let Some(spec) = &mut request.spec {
         request.new_disk_bytes = take_sizes(&mut spec.disks, session).await?;
         require_support(session, spec).await?;
@@ -189,6 +193,9 @@ pub async fn run(arguments: SetArguments, session: &mut Session) -> Result<(), F
     let mut vm = set.map_err(|failure| import_first(failure, |path| path.is_file()))?;
     let added = request.spec.iter().flat_map(|spec| &spec.nics).map(|nic| nic.mac.clone());
     warn_of_macs(&vm, &added.chain(request.change_nics.iter().map(|it| it.mac.clone())).collect::<Vec<_>>());
+    if request.spec.as_ref().is_some_and(|spec| spec.pc.is_some()) {
+        super::pc::warn_of_notes(&vm);
+    }
     if let Some(text) = cloud_init::nic_warning(&request, &vm) {
         warning(&text);
     }
@@ -217,8 +224,11 @@ fn is_hotplug_pending(vm: &v1::Vm) -> bool {
     };
     // A pending change of the maximum memory needs a reboot, so it does not count as a hot-plug.
     let can_follow = vm.spec.as_ref().is_some_and(is_possible) && !is_pending("memory_max_bytes");
+    // A new address of a NIC that stays needs a reboot.
+    let devices =
+        |nics: &[v1::Nic]| nics.iter().map(|it| (it.network.clone(), it.mac.clone())).collect::<Vec<_>>();
     let is_coming = (is_pending("disks") && pc::hotplugs_disk(vm))
-        || is_pending("nics")
+        || (is_pending("nics") && vm.spec.iter().any(|spec| devices(&spec.nics) != devices(&vm.nics)))
         || (can_follow && is_pending("memory_bytes"));
     vm.state == "running" && has_bus && is_coming && !is_pending("bus")
 }

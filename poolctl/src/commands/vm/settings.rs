@@ -50,6 +50,9 @@ pub struct CommonSettings {
     /// Shutdown timeout, after which the VM is powered off, such as 10m; "default" for 75 seconds
     #[arg(long, value_name = "DURATION", value_parser = stop_timeout_s)]
     stop_timeout: Option<u32>,
+    /// Firewall rule sets, or `none`; may be repeated or a comma-separated list, which replaces the present one
+    #[arg(long, value_name = "RULESET", value_delimiter = ',', value_parser = reference::name)]
+    firewall: Option<Vec<String>>,
 }
 
 /// VM settings, one per flag. An omitted setting stays unchanged, or gets its default in a new VM.
@@ -109,6 +112,7 @@ impl From<CommonSettings> for v1::VmSpec {
             cluster,
             hostname,
             stop_timeout,
+            firewall,
         } = settings;
         Self {
             cmdline,
@@ -119,6 +123,8 @@ impl From<CommonSettings> for v1::VmSpec {
             cluster,
             hostname,
             stop_timeout_s: stop_timeout,
+            firewall: firewall
+                .map(|all| v1::Names { names: all.into_iter().filter(|it| it != "none").collect() }),
             ..Self::default()
         }
     }
@@ -143,11 +149,25 @@ impl From<Settings> for v1::VmSpec {
 
 /// Fails if `spec` has a setting that a host of an older release would ignore without an error.
 pub async fn require_support(session: &Session, spec: &v1::VmSpec) -> Result<(), Failure> {
+    if spec.firewall.is_some() || spec.nics.iter().any(|nic| nic.options.is_some()) {
+        require_level(session, VmSetting::Firewall.feature(), "--firewall and NIC options").await?;
+    }
     if !spec.cpu_level().is_empty() {
         require_level(session, VmSetting::CpuLevel.feature(), "--cpu-level").await?;
     }
     if spec.pc.is_some() || spec.machine() == reference::word(Machine::Q35) {
         require_level(session, VmSetting::Machine.feature(), "the q35 machine").await?;
+    }
+    // An older daemon would ignore these.
+    if spec.pc.as_ref().is_some_and(|pc| {
+        pc.cpu_model.is_some() || pc.serial_number.is_some() || pc.nic_names.is_some() || pc.update_keys()
+    }) {
+        require_level(
+            session,
+            VmSetting::CpuModel.feature(),
+            "--cpu-model, --nic-names, --serial-number and --update-keys",
+        )
+        .await?;
     }
     Ok(())
 }

@@ -5,7 +5,7 @@ use crate::{
     batch,
     cells::{timestamp, words},
     client::{call, new_meta},
-    commands::{labels::Labeled, monitoring::task::end_of_pool_task},
+    commands::{admin::upgrade::require_level, labels::Labeled, monitoring::task::end_of_pool_task},
     failure::Failure,
     output::{Object, warning},
     reference,
@@ -34,6 +34,9 @@ pub struct SnapshotArguments {
     /// Take a snapshot of each VM with matching labels, such as env=prod; then give only the snapshot's name
     #[arg(short = 'l', long, conflicts_with = "name", value_parser = reference::selector)]
     selector: Option<Selector>,
+    /// Text about the snapshot
+    #[arg(long, value_name = "TEXT")]
+    description: Option<String>,
     /// Do not freeze the file systems of the guest
     #[arg(long, conflicts_with = "memory")]
     no_freeze: bool,
@@ -50,6 +53,9 @@ pub struct SnapshotArguments {
 /// # Errors
 /// Fails if the pool rejects a request or a snapshot task fails.
 pub async fn run(arguments: SnapshotArguments, session: &mut Session) -> Result<(), Failure> {
+    if arguments.description.is_some() {
+        require_level(session, proto::Feature::WarmImports, "--description").await?;
+    }
     let vms = match &arguments.selector {
         Some(selector) => Labeled::Vm.select(selector, session).await?,
         None => vec![arguments.vm.clone()],
@@ -62,9 +68,20 @@ async fn create(session: &mut Session, vm: String, arguments: &SnapshotArguments
     // With a selector, the only positional argument is the snapshot's name.
     let name = arguments.name.as_ref().unwrap_or(&arguments.vm).clone();
     let reference = format!("{vm}@{name}");
-    let request =
-        SnapshotVmRequest { meta: new_meta(), vm: vm.clone(), name: name.clone(), no_freeze, memory };
+    let request = SnapshotVmRequest {
+        meta: new_meta(),
+        vm: vm.clone(),
+        name: name.clone(),
+        no_freeze,
+        memory,
+        description: arguments.description.clone().unwrap_or_default(),
+    };
     let task = call!(session.client, VmServiceClient, snapshot, request).await?;
+    if ["list", "ls"].contains(&name.as_str()) {
+        warning(&format!(
+            "note: this creates a snapshot named {name}; `poolctl vm snapshots {vm}` lists them, and `poolctl vm delete-snapshot {reference}` deletes this one"
+        ));
+    }
     if detach {
         return end_of_pool_task(session, task, &reference, "creating snapshot", true).await;
     }
@@ -146,7 +163,9 @@ pub async fn revert(
 impl Object for v1::VmSnapshot {
     const KIND: &'static str = "VmSnapshot";
     const COLUMNS: &'static [&'static str] = &["VM", "NAME", "STATE", "FROZEN", "CREATED"];
-    const WIDE: &'static [&'static str] = &["ID", "DISKS", "MEMORY", "NOT FROZEN", "DELETED AT"];
+    const WIDE: &'static [&'static str] =
+        &["ID", "DISKS", "MEMORY", "NOT FROZEN", "DELETED AT", "DESCRIPTION"];
+    const WHEN_SET: &'static [&'static str] = &["DESCRIPTION"];
 
     fn name(&self) -> String {
         format!("{}@{}", self.vm, self.name)
@@ -164,6 +183,7 @@ impl Object for v1::VmSnapshot {
             if self.memory { "yes" } else { "no" }.to_owned(),
             self.not_frozen.clone(),
             timestamp(self.delete_ms),
+            crate::cells::printable(&self.description),
         ]
     }
 }

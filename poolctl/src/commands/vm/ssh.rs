@@ -12,7 +12,7 @@ use crate::{
 };
 use clap::{Args, ValueHint};
 use nix::{
-    sys::signal::{SigSet, SigmaskHow, Signal, kill},
+    sys::signal::{Signal, kill},
     unistd::Pid,
 };
 use proto::{
@@ -114,11 +114,7 @@ struct Process(Child);
 
 impl Process {
     fn spawn(command: &mut Command) -> io::Result<Self> {
-        // The child would inherit the mask with which `interrupt` blocks signals, and ignore Ctrl-C.
-        let mask = SigSet::empty().thread_swap_mask(SigmaskHow::SIG_SETMASK)?;
-        let process = command.spawn().map(Self);
-        mask.thread_set_mask()?;
-        process
+        crate::interrupt::spawn_unmasked(|| command.spawn()).map(Self)
     }
 }
 

@@ -3,28 +3,27 @@
 use super::{
     destination::{Destination, DiskFormat},
     skipped::{Skipped, check_none_skipped, damaged},
+    source::{Image, PartSink, file_failure},
     view::too_large,
 };
 use crate::{
     client::{Channel, call, new_meta},
+    commands::admin::upgrade::has_level,
     failure::{Exit, Failure},
     input::{self, spawn_reader},
     output,
     progress::Upload,
     session::Session,
 };
-use images::{
-    Base, Comparison, Draft, Format, Identity, ImageError, LocalFolder, Source, Step, format_of, runs,
-};
+use images::{Base, Comparison, Draft, Format, Identity, ImageError, format_of};
 use prost::Message as _;
 use proto::{
-    ByteCount,
-    limits::{CHUNK_BYTES, volume_bytes},
+    ByteCount, Feature,
+    limits::volume_bytes,
     v1::{
         BootInspection, ErrorDetail, ExportVolumeHeader, ExportVolumePart, ExportVolumeRequest,
-        ImportVolumeHeader, ImportVolumePart, SnapshotRef, VolumeEnd, VolumePiece, VolumeRef,
-        export_volume_part, import_volume_part, snapshot_service_client::SnapshotServiceClient,
-        volume_service_client::VolumeServiceClient,
+        ImportVolumeHeader, ImportVolumePart, SnapshotRef, VolumePiece, VolumeRef, export_volume_part,
+        snapshot_service_client::SnapshotServiceClient, volume_service_client::VolumeServiceClient,
     },
 };
 use std::{
@@ -38,6 +37,12 @@ use tonic::{Code, Response, Status};
 
 /// Timeout for an import, equal to the pool's own limit.
 const IMPORT_LIMIT: Duration = Duration::from_secs(4 * 3600);
+
+/// Time for which a failed import waits for its reader, which may know the cause.
+const READER_LIMIT: Duration = Duration::from_secs(5);
+
+/// Initial size of the volume for a stream of unknown length.
+const FIRST_GUESS_BYTES: u64 = 64 << 20;
 
 /// Timeout for the first message of an export, which includes opening the volume.
 const OPEN_LIMIT: Duration = Duration::from_secs(90);
@@ -54,23 +59,6 @@ impl From<DiskFormat> for Format {
     }
 }
 
-/// Converts an error from the image file at `path` to a command failure that suggests a remedy.
-pub fn file_failure(path: &Path, error: &ImageError) -> Failure {
-    let mut cause = error.to_string();
-    if error.is_format_error() {
-        cause += "; to import its bytes unchanged, add --format raw";
-    }
-    // Report a usage error only if the arguments contradict the file or request a format that can't be written.
-    let exit = match error {
-        ImageError::NotQcow2
-        | ImageError::OtherSnapshot
-        | ImageError::OtherContent { .. }
-        | ImageError::NotWritten { .. } => Exit::Usage,
-        _ => Exit::Failed,
-    };
-    Failure::new(exit, "BAD_FILE", format!("file {}", path.display()), cause).with_remedy(error.remedy(path))
-}
-
 /// Opens an image on a separate thread, because that may scan the whole file.
 ///
 /// # Errors
@@ -85,30 +73,14 @@ async fn open_in_thread<T: Send + 'static>(
     opened.map_err(|error| file_failure(path, &error))
 }
 
-/// Opens an image for import. Shows a progress bar if a compressed file must be read through to find its size.
-fn open_source(path: &Path, format: Option<Format>) -> Result<Source, ImageError> {
-    let file = input::open(path)?;
-    let len = file.metadata()?.len();
-    let mut bar = None;
-    Source::open(file, format, &LocalFolder::of(path), &mut |read| {
-        bar.get_or_insert_with(|| Upload::checked(len)).sent(read.min(len));
-    })
-}
-
 /// Imports a disk image as a new volume. A failed import leaves no volume behind.
 ///
 /// # Errors
 /// Fails if the image is invalid or incomplete, or the pool rejects it.
-pub async fn import(
-    session: &mut Session,
-    name: String,
-    path: &Path,
-    format: Option<DiskFormat>,
-    replicas: u32,
-) -> Result<(), Failure> {
+pub async fn import(session: &mut Session, name: String, image: Image, replicas: u32) -> Result<(), Failure> {
     let header = ImportVolumeHeader { meta: new_meta(), name, replicas, ..ImportVolumeHeader::default() };
     let send = |channel, parts| async move { VolumeServiceClient::new(channel).import(parts).await };
-    let volume = upload(session, header, (path, format), send).await?;
+    let volume = upload(session, header, image, send).await?;
     if let Some(boot) = volume.boot.as_ref().filter(|boot| !boot.boots) {
         let BootInspection { found, remedy, .. } = boot;
         output::warning(&match boot.needs_q35 {
@@ -130,49 +102,42 @@ pub async fn import(
 pub async fn upload<T: 'static, F, Fut>(
     session: &mut Session,
     header: ImportVolumeHeader,
-    (path, format): (&Path, Option<DiskFormat>),
+    image: Image,
     send: F,
 ) -> Result<T, Failure>
 where
     F: Fn(Channel, ReceiverStream<ImportVolumePart>) -> Fut,
     Fut: Future<Output = Result<Response<T>, Status>>,
 {
-    let source = open_in_thread(path, move |path| open_source(path, format.map(Format::from))).await?;
-    let header = ImportVolumeHeader { size_bytes: volume_bytes(source.size()), ..header };
-    let file = DiskFile { path: path.to_owned(), source: Some(source) };
-    upload_disks(session, header, vec![file], send).await
+    let may_grow = image.is_endless() && has_level(session, Feature::WarmImports).await?;
+    let disk = open_in_thread(&image.path.clone(), move |_| image.open(may_grow)).await?;
+    let (size_bytes, grows) =
+        (disk.stream.size.map_or(FIRST_GUESS_BYTES, volume_bytes), disk.stream.size.is_none());
+    upload_disks(
+        session,
+        ImportVolumeHeader { size_bytes, grows, ..header },
+        |sink| sink.send_each(vec![disk]),
+        send,
+    )
+    .await
 }
 
-/// A disk to upload.
-pub struct DiskFile {
-    /// Path of the image file, for error messages.
-    pub path: PathBuf,
-    /// Reader of the disk's content, or `None` for an empty disk.
-    pub source: Option<Source>,
-}
-
-/// Uploads several disks sequentially in a single streaming call.
+/// Uploads disks in a single streaming call. `read` sends their data, on a thread where it may block.
 ///
 /// # Errors
 /// Same as [`import`].
 pub async fn upload_disks<T: 'static, F, Fut>(
     session: &mut Session,
     header: ImportVolumeHeader,
-    disks: Vec<DiskFile>,
+    read: impl FnOnce(&PartSink) -> Result<(), Failure> + Send + 'static,
     send: F,
 ) -> Result<T, Failure>
 where
     F: Fn(Channel, ReceiverStream<ImportVolumePart>) -> Fut,
     Fut: Future<Output = Result<Response<T>, Status>>,
 {
-    for DiskFile { path, source } in &disks {
-        let bases = source.as_ref().map(|source| source.bases().join(", ")).unwrap_or_default();
-        if !bases.is_empty() {
-            output::warning(&format!("{} is imported together with its base {bases}", path.display()));
-        }
-    }
     let (parts, queue) = mpsc::channel(PARTS_AHEAD);
-    let sent = spawn_reader(move || send_disks(header, disks, &parts));
+    let sent = spawn_reader(move || read(&PartSink::begin(parts, header)));
     // Don't retry the upload on a new connection: the pool discards a partial upload when its connection closes, and
     // the stream can be read only once.
     let stream = Arc::new(Mutex::new(Some(ReceiverStream::new(queue))));
@@ -194,9 +159,11 @@ where
         }
         _ => failure,
     });
-    // Drop the upload stream first: that stops the thread that reads the image, so the following wait for it is brief.
+    // Dropping the stream stops the reader, unless it is waiting for a pipe or a server.
     drop(stream);
-    sent.await.map_err(|panic| Failure::local("reading the image", panic))??;
+    if let Ok(sent) = tokio::time::timeout(READER_LIMIT, sent).await {
+        sent.map_err(|panic| Failure::local("reading the image", panic))??;
+    }
     imported
 }
 
@@ -206,54 +173,6 @@ fn connection_lost() -> Status {
     let detail = ErrorDetail { remedy: "run the command again".to_owned(), ..ErrorDetail::default() };
     let message = "the connection was lost; the pool deletes the partial data";
     Status::with_details(Code::Aborted, message, detail.encode_to_vec().into())
-}
-
-/// Sends the header and disks of an import; blocks the calling thread. The pool treats a stream without its final
-/// message as aborted.
-fn send_disks(
-    header: ImportVolumeHeader,
-    disks: Vec<DiskFile>,
-    parts: &mpsc::Sender<ImportVolumePart>,
-) -> Result<(), Failure> {
-    let send = |part| parts.blocking_send(ImportVolumePart { part: Some(part) });
-    // A send fails only if the pool has already responded to the import. In that case, stop sending without returning
-    // an error.
-    let mut is_taken = send(import_volume_part::Part::Header(header)).is_ok();
-    for DiskFile { path, source } in disks {
-        if let Some(source) = source.filter(|_| is_taken) {
-            is_taken = send_image(source, parts).map_err(|error| file_failure(&path, &error))?;
-        }
-        is_taken = is_taken && send(import_volume_part::Part::End(VolumeEnd {})).is_ok();
-    }
-    Ok(())
-}
-
-/// Sends an image's non-zero data; blocks the calling thread. Returns `false` if the receiver has closed.
-fn send_image(mut source: Source, parts: &mpsc::Sender<ImportVolumePart>) -> Result<bool, ImageError> {
-    let bar = Upload::new(source.size());
-    let mut buffer = vec![0; CHUNK_BYTES];
-    // Check for a closed queue on every step, because a long run of zeros sends nothing.
-    while !parts.is_closed() {
-        match source.next(&mut buffer)? {
-            Step::Data { offset, len } => {
-                for run in runs(&buffer[..len]) {
-                    let piece = VolumePiece {
-                        offset: offset + run.start as u64,
-                        data: buffer[run].to_vec(),
-                        damaged: false,
-                    };
-                    let part = ImportVolumePart { part: Some(import_volume_part::Part::Piece(piece)) };
-                    if parts.blocking_send(part).is_err() {
-                        return Ok(false);
-                    }
-                }
-                bar.sent(offset + len as u64);
-            }
-            Step::Zeros { end } => bar.sent(end),
-            Step::End => return Ok(true),
-        }
-    }
-    Ok(false)
 }
 
 /// Specifies what a volume export contains: a snapshot or the current data, in full or incrementally.
@@ -366,7 +285,7 @@ pub async fn download<T: Send + 'static>(
                         return Ok(());
                     }
                 }
-                Some(export_volume_part::Part::End(VolumeEnd {})) => {
+                Some(export_volume_part::Part::End(_)) => {
                     let _ = sender.send(Received::End).await;
                     return Ok(());
                 }
@@ -536,12 +455,14 @@ mod tests {
         let (missing, disk) = (folder.path().join("missing.raw"), folder.path().join("disk"));
         std::fs::write(&disk, "").unwrap();
         for path in [missing.as_path(), disk.as_path(), folder.path()] {
-            let failed = open_in_thread(path, |path| open_source(path, None)).await.map(drop).unwrap_err();
+            let failed =
+                open_in_thread(path, |path| Image::at(path, None).open(false)).await.map(drop).unwrap_err();
             assert_eq!((failed.exit, failed.reason.as_str()), (Exit::Failed, "BAD_FILE"), "{failed}");
         }
         // A `--format` that contradicts the file is a usage error.
         std::fs::write(&disk, [7; 4096]).unwrap();
-        let refused = open_in_thread(&disk, |path| open_source(path, Some(Format::Qcow2))).await.map(drop);
+        let refused =
+            open_in_thread(&disk, |path| Image::at(path, Some(Format::Qcow2)).open(false)).await.map(drop);
         assert_eq!(refused.unwrap_err().exit, Exit::Usage);
         assert_eq!(format_by_name(Path::new("a.vmdk"), ("d", "", "")).unwrap_err().exit, Exit::Usage);
     }

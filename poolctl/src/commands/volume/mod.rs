@@ -11,6 +11,7 @@ pub mod redundancy;
 mod set;
 mod skipped;
 pub(crate) mod snapshot;
+pub mod source;
 mod trash;
 mod view;
 
@@ -29,7 +30,7 @@ use crate::{
 };
 use clap::{Subcommand, ValueHint};
 pub use destination::DiskFormat;
-pub use import_export::{DiskFile, Download, Pieces, Received, download, file_failure, upload, upload_disks};
+pub use import_export::{Download, Pieces, Received, download, upload, upload_disks};
 pub use lost_found::LostFoundCommand;
 use proto::{
     ByteCount, ListenAddress, TaskId,
@@ -43,6 +44,7 @@ use proto::{
 pub use recover::RecoverArguments;
 pub use set::SetArguments;
 pub use skipped::check_none_skipped;
+pub use source::file_failure;
 use std::path::PathBuf;
 
 /// `poolctl volume …`
@@ -130,9 +132,13 @@ pub enum VolumeCommand {
         /// Name of the new volume
         #[arg(value_parser = reference::name)]
         name: String,
-        /// Disk image: raw, qcow2, vmdk, vhd, vhdx or vdi, optionally compressed with gzip, xz, zstd or bzip2; `-` for standard input
+        /// Disk image: raw, qcow2, vmdk, vhd, vhdx or vdi, optionally compressed with gzip, xz, zstd or bzip2; `-` for standard
+        /// input, or an NBD URI such as nbd://HOST/EXPORT
         #[arg(value_hint = ValueHint::FilePath)]
         file: PathBuf,
+        /// Exact size of the disk; the import fails if a pipe ends early
+        #[arg(long, value_parser = reference::size)]
+        size: Option<proto::ByteCount>,
         /// Format of the image; `raw` imports any file unchanged [default: detected from the content]
         #[arg(long, value_enum)]
         format: Option<DiskFormat>,
@@ -314,8 +320,10 @@ pub async fn run(command: VolumeCommand, session: &mut Session) -> Result<(), Fa
             make_clone(session, request, detach).await
         }
         VolumeCommand::Revert { snapshot, detach } => snapshot::revert(session, snapshot, detach).await,
-        VolumeCommand::Import { name, file, format, replicas } => {
-            import_export::import(session, name, &file, format, replicas.unwrap_or(0)).await
+        VolumeCommand::Import { name, file, format, size, replicas } => {
+            let image =
+                source::Image { path: file, format: format.map(Into::into), size: size.map(|it| it.0) };
+            import_export::import(session, name, image, replicas.unwrap_or(0)).await
         }
         VolumeCommand::Export { volume, snapshot, since, backing, file, format, skip_damaged } => {
             let part = import_export::ExportSelection {

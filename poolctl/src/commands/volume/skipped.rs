@@ -86,7 +86,12 @@ mod tests {
     fn adjacent_blocks_are_listed_as_one_range() {
         let mut skipped = Skipped::default();
         let mut add = |block: u64, damaged| {
-            skipped.add(&VolumePiece { offset: block * 4096, data: vec![0; 4096], damaged })
+            skipped.add(&VolumePiece {
+                offset: block * 4096,
+                data: vec![0; 4096],
+                damaged,
+                ..Default::default()
+            })
         };
         let ranges = [add(0, false), add(1, true), add(2, true), add(7, true), add(8, false), add(9, true)];
         assert_eq!(ranges, [None, None, None, Some(4096..12_288), Some(28_672..32_768), None]);

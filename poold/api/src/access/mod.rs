@@ -132,6 +132,7 @@ const DATA_CALLS: &[&str] = &[
     "/pool.v1.UploadService/Import",
     "/pool.v1.UploadService/ImportAppliance",
     "/pool.v1.VmService/Import",
+    "/pool.v1.VmService/UpdateImport",
     "/pool.v1.VolumeService/Export",
     "/pool.v1.VolumeService/Import",
     "/pool.v1.VolumeService/ServeNbd",

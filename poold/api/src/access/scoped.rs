@@ -21,15 +21,16 @@ const ALLOWED: Calls = &[
     ("EventService", "List Watch"),
     ("ExecService", "Logs Start Read Write Close"),
     ("FiguresService", "History"),
+    ("FirewallService", "Create List Show Set Delete Explain"),
     ("GroupService", "List Show"),
     ("HostService", "List Show Watch"),
     ("ImageService", "List"),
     ("LiveService", "Watch"),
     ("MetadataService", "Set ShowSets UpdateSet"),
     ("MigrationService", "Start List Show Watch Cancel Plan"),
-    ("NetworkService", "List Show"),
+    ("NetworkService", "Create List Show Set Delete"),
     ("PoolService", "Show"),
-    ("SecretService", "Create List Delete"),
+    ("SecretService", "Create Compare List Delete"),
     ("SnapshotService", "Create List Show Delete"),
     ("SshKeyService", "List"),
     ("TaskService", "List Show Watch Cancel"),
@@ -37,7 +38,7 @@ const ALLOWED: Calls = &[
     ("UploadService", "Import ReadAppliance ImportAppliance"),
     ("UserService", "WhoAmI"),
     ("VmService", "Create Import DescribeAppliance CloneVm Set ChangeGuest Delete DeleteWithDisks"),
-    ("VmService", "Start Stop Reboot Pause Resume Suspend Wake"),
+    ("VmService", "Start Stop Reboot Pause Resume Suspend Wake UpdateImport"),
     ("VmService", "List Show Where Explain Stats PlanCreate Snapshot ListSnapshots DeleteSnapshot Revert"),
     ("VolumeService", "Create Import CloneSnapshot Set Resize Revert Delete Trash ListTrash Untrash Purge"),
     ("VolumeService", "List Show Explain Scrub Export ServeNbd StopNbd"),
@@ -52,8 +53,12 @@ const ACCOUNT: Calls = &[
 ];
 
 /// Streams of one object's data. Unlike watches, they don't consult the caller's view for each message.
-const DATA_STREAMS: Calls =
-    &[("BackupService", "Files"), ("ConsoleService", "Follow Screen"), ("VolumeService", "Export")];
+const DATA_STREAMS: Calls = &[
+    ("BackupService", "Files"),
+    ("ConsoleService", "Follow Screen"),
+    ("VmService", "UpdateImport"),
+    ("VolumeService", "Export"),
+];
 
 fn lists(calls: Calls, path: &str) -> bool {
     let Some((service, method)) = path.strip_prefix("/pool.v1.").and_then(|call| call.split_once('/')) else {

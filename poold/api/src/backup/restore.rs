@@ -5,7 +5,7 @@ use crate::views::found;
 use backup_protocol::{BackupContent, DISK_PREFIX, Part};
 use pool_state::{
     PoolState,
-    state::{BackupSource, BackupTarget, NetworkLink, ORIGINAL_POOL, RestoreOptions},
+    state::{BackupSource, BackupTarget, ORIGINAL_POOL, RestoreOptions},
 };
 use poold_core::status::detailed;
 use poold_host::backup::settings::{Manifest, Translated};
@@ -132,7 +132,7 @@ fn guard_addresses(
     let mut notes = Vec::new();
     for name in manifest.settings.networks() {
         if options.networks.contains_key(name)
-            || state.resolve_network(name).is_ok_and(|it| it.link == NetworkLink::Nat)
+            || state.resolve_network(name).is_ok_and(|it| !it.link.is_lan())
         {
             continue;
         }

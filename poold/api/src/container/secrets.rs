@@ -10,8 +10,8 @@ use proto::{
     ByteCount,
     limits::NAME_BYTES_MAX,
     v1::{
-        CreateSecretRequest, DeleteSecretRequest, ListSecretsRequest, ListSecretsResponse, Secret,
-        secret_service_server::SecretService,
+        CompareSecretRequest, CompareSecretResponse, CreateSecretRequest, DeleteSecretRequest,
+        ListSecretsRequest, ListSecretsResponse, Secret, secret_service_server::SecretService,
     },
 };
 use std::collections::BTreeMap;
@@ -80,6 +80,19 @@ impl SecretService for SecretApi {
         let command = ContainerCommand::CreateSecret { name: name.clone(), content, labels, replace };
         let (_, state) = self.0.change(&principal, meta, command.into()).await?;
         Ok(answer(&state, name))
+    }
+
+    async fn compare(
+        &self,
+        request: Request<CompareSecretRequest>,
+    ) -> Result<Response<CompareSecretResponse>, Status> {
+        require_user(&request)?;
+        let (state, CompareSecretRequest { name, content }) = (self.0.read().await?, request.into_inner());
+        let stored = state.secrets.get(&name).map(|it| blake3::hash(it.content.bytes()));
+        Ok(Response::new(CompareSecretResponse {
+            exists: stored.is_some(),
+            equal: stored == Some(blake3::hash(&content)),
+        }))
     }
 
     async fn list(

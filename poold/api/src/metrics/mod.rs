@@ -93,6 +93,7 @@ impl Sources {
             term: consensus.term(),
             vm_processes: self.supervisor.processes().len(),
             resident_bytes: resident_bytes(),
+            filters: self.facts.meter.filters(),
             load: self.facts.metrics().host.unwrap_or_default(),
             facts: self.facts.now(),
             nbd: (self.nbd_clients(), refusals.count(&self.supervisor.processes())),

@@ -22,6 +22,7 @@ pub struct Observation {
     pub resident_bytes: u64,
     /// The latest sample of this host's load.
     pub load: proto::v1::Figures,
+    pub filters: poold_host::time_series::FilterStats,
     /// Status of this host's volumes and replicas that is not in the pool state.
     pub facts: AgentFacts,
     /// Number of NBD clients on this host, and number of refused NBD connections.
@@ -42,8 +43,25 @@ pub fn render(seen: &Observation) -> String {
     work(&mut page, &seen.state);
     backups(&mut page, &seen.state);
     alerts(&mut page, seen);
+    dropped_frames(&mut page, seen);
     volumes::render(&mut page, &seen.state, &seen.facts, seen.nbd);
     page.into_text()
+}
+
+fn dropped_frames(page: &mut Page, seen: &Observation) {
+    let name = "pool_nic_dropped_frames_total";
+    page.metric(name, "counter", "Frames that the guard or the firewall of a NIC at this host has dropped.");
+    for (vm, nics) in seen.filters.iter().filter_map(|(id, nics)| Some((seen.state.vms.get(id)?, nics))) {
+        for mac in vm.running_spec().nics.iter().filter_map(|nic| nic.mac) {
+            for dropped in nics.get(&mac.to_string()).iter().flat_map(|it| &it.dropped) {
+                page.sample(
+                    name,
+                    &format!("{{vm=\"{}\",mac=\"{mac}\",reason={:?}}}", vm.name, dropped.reason),
+                    dropped.frames,
+                );
+            }
+        }
+    }
 }
 
 fn backups(page: &mut Page, state: &PoolState) {
@@ -179,6 +197,7 @@ fn objects(page: &mut Page, state: &PoolState) {
         VmState::Migrating,
         VmState::Recovering,
         VmState::Failed,
+        VmState::Importing,
     ];
     for word in words {
         let value = count(state.vms.values().filter(|vm| state.vm_state(vm) == word));
@@ -250,6 +269,7 @@ mod tests {
     fn page() -> String {
         render(&Observation {
             load: proto::v1::Figures::default(),
+            filters: Default::default(),
             state: Arc::new(PoolState::default()),
             host: HostId(1),
             leads: true,

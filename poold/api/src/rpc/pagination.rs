@@ -6,18 +6,18 @@
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
 use poold_core::status::detailed;
 use proto::v1::{
-    AccessToken, Alert, AuditRecord, AuditRequest, AuditResponse, BackupPlan, Cluster, Disk, Event, Group,
-    Host, Image, JoinToken, ListAccessTokensRequest, ListAccessTokensResponse, ListAlertsRequest,
+    AccessToken, Alert, AuditRecord, AuditRequest, AuditResponse, BackupPlan, Cluster, Disk, Event, Firewall,
+    Group, Host, Image, JoinToken, ListAccessTokensRequest, ListAccessTokensResponse, ListAlertsRequest,
     ListAlertsResponse, ListBackupPlansRequest, ListBackupPlansResponse, ListClustersRequest,
     ListClustersResponse, ListDisksRequest, ListDisksResponse, ListEventsRequest, ListEventsResponse,
-    ListGroupsRequest, ListGroupsResponse, ListHostsRequest, ListHostsResponse, ListImagesRequest,
-    ListImagesResponse, ListJoinTokensRequest, ListJoinTokensResponse, ListLostFoundRequest,
-    ListLostFoundResponse, ListMigrationsRequest, ListMigrationsResponse, ListNetworksRequest,
-    ListNetworksResponse, ListSessionsRequest, ListSessionsResponse, ListSnapshotsRequest,
-    ListSnapshotsResponse, ListTasksRequest, ListTasksResponse, ListTemplatesRequest, ListTemplatesResponse,
-    ListUsersRequest, ListUsersResponse, ListVmSnapshotsRequest, ListVmSnapshotsResponse, ListVmsRequest,
-    ListVmsResponse, ListVolumesRequest, ListVolumesResponse, LostFound, Migration, Network, Session,
-    Snapshot, Task, Template, User, Vm, VmSnapshot, Volume,
+    ListFirewallsRequest, ListFirewallsResponse, ListGroupsRequest, ListGroupsResponse, ListHostsRequest,
+    ListHostsResponse, ListImagesRequest, ListImagesResponse, ListJoinTokensRequest, ListJoinTokensResponse,
+    ListLostFoundRequest, ListLostFoundResponse, ListMigrationsRequest, ListMigrationsResponse,
+    ListNetworksRequest, ListNetworksResponse, ListSessionsRequest, ListSessionsResponse,
+    ListSnapshotsRequest, ListSnapshotsResponse, ListTasksRequest, ListTasksResponse, ListTemplatesRequest,
+    ListTemplatesResponse, ListUsersRequest, ListUsersResponse, ListVmSnapshotsRequest,
+    ListVmSnapshotsResponse, ListVmsRequest, ListVmsResponse, ListVolumesRequest, ListVolumesResponse,
+    LostFound, Migration, Network, Session, Snapshot, Task, Template, User, Vm, VmSnapshot, Volume,
 };
 use proto::v1::{
     Backup, BackupRepository, BackupTarget, ListBackupRepositoriesRequest, ListBackupRepositoriesResponse,
@@ -97,6 +97,7 @@ lists! {
     ListJoinTokensRequest => ListJoinTokensResponse: tokens of JoinToken, |it| id(it.id);
     ListLostFoundRequest => ListLostFoundResponse: items of LostFound, |it| (it.id, it.host.clone());
     ListMigrationsRequest => ListMigrationsResponse: migrations of Migration, |it| id(it.id);
+    ListFirewallsRequest => ListFirewallsResponse: firewalls of Firewall, |it| (0, it.name.clone());
     ListNetworksRequest => ListNetworksResponse: networks of Network, |it| id(it.id);
     ListSessionsRequest => ListSessionsResponse: sessions of Session, |it| id(it.id);
     ListSnapshotsRequest => ListSnapshotsResponse: snapshots of Snapshot, |it| id(it.id);

@@ -96,7 +96,8 @@ impl HostViews {
 }
 
 fn qemu(support: &QemuSupport) -> Option<v1::HostQemu> {
-    let QemuSupport { version, machine_types, spice, libtpms, problem } = support.clone();
+    let QemuSupport { version, machine_types, spice, libtpms, problem, deprecated_types: _ } =
+        support.clone();
     let machine_types = machine_types.into_iter().collect();
     (*support != QemuSupport::default()).then_some(v1::HostQemu {
         version,

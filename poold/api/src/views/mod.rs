@@ -5,6 +5,7 @@
 mod backup;
 pub mod host;
 mod migration;
+mod pc_notes;
 pub(crate) mod progress;
 
 use pool_state::explain::replica_gone_since;
@@ -95,10 +96,16 @@ pub fn vm(state: &PoolState, vm: &Vm) -> v1::Vm {
     let machine = spec::message(state, vm.running_spec());
     v1::Vm {
         id: vm.id.0,
-        notes: Vec::new(),
+        notes: pc_notes::of(state, vm),
         name: vm.name.clone(),
         labels: vm.metadata.labels.clone(),
         replaced: vm.is_replaced(),
+        warm_import: vm.import.clone().map(|it| v1::VmImport {
+            source: it.source,
+            disks: it.disks,
+            checkpoint: it.checkpoint,
+            last_pass_ms: it.last_pass_ms,
+        }),
         description: vm.metadata.description.clone(),
         protected: vm.metadata.protected,
         state: state.vm_state(vm).as_str().to_owned(),
@@ -127,10 +134,11 @@ pub fn vm(state: &PoolState, vm: &Vm) -> v1::Vm {
         pc: machine.pc,
         disks: machine.disks,
         nics: machine.nics,
+        rule_sets: state.rule_sets_of(vm).map(|set| set.name.clone()).collect(),
         spec: Some(spec::message(state, &vm.spec)),
         pending: vm.pending().map(|setting| setting.as_str().to_owned()).collect(),
         seed: if vm.running_spec().has_cloud_init() { vm.seed_use.as_str() } else { "" }.to_owned(),
-        container: container_status::message(vm),
+        container: container_status::message(state, vm),
         undo_until_ms: vm.container.undo_at(unix_ms()).map(|undo| undo.until_ms),
         // Only the VM's process knows `boot_notes` and `guest`; `guest_info::add_all` fills them in.
         boot_notes: Vec::new(),
@@ -182,6 +190,7 @@ pub fn explanation(state: &PoolState, vm: &Vm) -> v1::VmExplanation {
 /// Builds the API message for an audit record.
 pub fn audit(record: &state::AuditRecord) -> v1::AuditRecord {
     v1::AuditRecord {
+        detail: record.detail.clone(),
         revision: record.revision,
         time_ms: record.time_ms,
         principal: record.principal.clone(),
@@ -544,4 +553,10 @@ pub fn event(event: &state::Event) -> v1::Event {
         object: event.object.clone(),
         message: event.message.clone(),
     }
+}
+
+/// Puts the explanations of a VM's creation before its other notes.
+pub fn with_notes(mut vm: v1::Vm, notes: Vec<String>) -> v1::Vm {
+    vm.notes.splice(..0, notes);
+    vm
 }

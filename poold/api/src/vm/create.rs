@@ -52,8 +52,12 @@ pub async fn create(
         CreateVm { name: request.name.clone(), spec }.command(ByteCount(request.disk_size_bytes), more);
     let command = Command::from(command).with_metadata(metadata::requested(request.metadata));
     match context.change(principal, request.meta, command).await? {
-        (Outcome::Vm(vm), state) => Ok(v1::Vm { notes, ..views::vm(&state, views::found(state.vm(vm))?) }),
-        (Outcome::Task(task), _) => Ok(v1::Vm { notes, ..provisioned(context, task, &request.name).await? }),
+        (Outcome::Vm(vm), state) => {
+            Ok(views::with_notes(views::vm(&state, views::found(state.vm(vm))?), notes))
+        }
+        (Outcome::Task(task), _) => {
+            Ok(views::with_notes(provisioned(context, task, &request.name).await?, notes))
+        }
         (outcome, _) => Err(views::unexpected(outcome)),
     }
 }

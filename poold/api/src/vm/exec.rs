@@ -143,6 +143,26 @@ fn unread(mut output: ContainerOutput, request: v1::ContainerLogsRequest) -> Con
     }
 }
 
+/// Describes a session for the audit log. The environment is left out, since it often holds passwords.
+fn audited(request: &v1::StartExecRequest) -> String {
+    const BYTES_MAX: usize = 1024;
+    let quoted = |word: &String| {
+        let is_plain = !word.is_empty() && word.bytes().all(|it| it.is_ascii_graphic() && it != b'"');
+        if is_plain { word.clone() } else { format!("{word:?}") }
+    };
+    let text = match request {
+        _ if !request.copy_to.is_empty() => format!("(copy to {})", quoted(&request.copy_to)),
+        _ if !request.copy_from.is_empty() => format!("(copy from {})", quoted(&request.copy_from)),
+        _ if request.command.is_empty() => "(shell)".to_owned(),
+        _ => request.command.iter().map(quoted).collect::<Vec<_>>().join(" "),
+    };
+    if text.len() <= BYTES_MAX {
+        text
+    } else {
+        format!("{}...", &text[..text.floor_char_boundary(BYTES_MAX - 3)])
+    }
+}
+
 #[tonic::async_trait]
 impl ExecService for ExecApi {
     async fn logs(
@@ -170,8 +190,14 @@ impl ExecService for ExecApi {
         let (principal, mut request) = (require_user(&request)?, request.into_inner());
         request.session = bound(&principal, &request.session)?;
         check_start(&request)?;
-        let vm = container(&*self.context.read().await?, &request.vm)?;
-        self.context.change(&principal, None, VmCommand::ExecInContainer { vm }.into()).await?;
+        let state = self.context.read().await?;
+        let vm = container(&state, &request.vm)?;
+        let command = if state.has_feature(proto::Feature::ContainerApplications) {
+            audited(&request)
+        } else {
+            String::new()
+        };
+        self.context.change(&principal, None, VmCommand::ExecInContainer { vm, command }.into()).await?;
         self.relay(vm, Call::Start(request)).await?;
         Ok(Response::new(v1::ExecStarted {}))
     }

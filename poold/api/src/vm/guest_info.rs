@@ -73,7 +73,11 @@ pub fn add_known(facts: &Facts, vm: &Vm, message: &mut v1::Vm) {
 pub async fn add_all(agents: &Agents, vm: &Vm, message: &mut v1::Vm) {
     let Some(host) = vm.placement else { return };
     let asked = tokio::time::timeout(ANSWER_TIMEOUT, agents.vm_stats(host, vm.id)).await;
-    let Some(status) = asked.ok().and_then(Result::ok).and_then(|machine| machine.status) else { return };
+    let Ok(Ok(v1::MachineStats { status: Some(status), mut filters, .. })) = asked else { return };
+    message
+        .nics
+        .iter_mut()
+        .for_each(|nic| nic.filter = filters.remove(&nic.mac).filter(|it| *it != Default::default()));
     if let Some(seed) = status.seed.filter(|_| vm.running_spec().has_cloud_init())
         && vm.seed_use != SeedUse::Read
     {

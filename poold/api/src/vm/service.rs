@@ -31,9 +31,9 @@ use proto::{
         ApplianceDescription, ChangeVmGuestRequest, CloneVmRequest, CreateVmPlan, CreateVmRequest,
         DescribeApplianceRequest, ImportVmsResponse, ImportVolumePart, ImportedVm, ListVmSnapshotsRequest,
         ListVmSnapshotsResponse, ListVmsRequest, ListVmsResponse, PlanCreateVmRequest, RequestMeta,
-        RevertVmRequest, SetVmRequest, SnapshotVmRequest, StartVmRequest, StopVmRequest, Task, Vm,
-        VmChangeRequest, VmExplanation, VmRef, VmSnapshot, VmSnapshotChangeRequest, VmStats, WakeVmRequest,
-        change_vm_guest_request::Change, vm_service_server::VmService,
+        RevertVmRequest, SetVmRequest, SnapshotVmRequest, StartVmRequest, StopVmRequest, Task,
+        UpdateImportRequest, Vm, VmChangeRequest, VmExplanation, VmRef, VmSnapshot, VmSnapshotChangeRequest,
+        VmStats, WakeVmRequest, change_vm_guest_request::Change, vm_service_server::VmService,
     },
 };
 use tonic::{Request, Response, Status, Streaming};
@@ -197,6 +197,16 @@ impl VmService for VmApi {
         Ok(Response::new(create::create(&self.copies, &principal, request.into_inner()).await?))
     }
 
+    type UpdateImportStream = transfers::PassResponses;
+
+    async fn update_import(
+        &self,
+        request: Request<Streaming<UpdateImportRequest>>,
+    ) -> Result<Response<Self::UpdateImportStream>, Status> {
+        let principal = require_user(&request)?;
+        Ok(Response::new(self.copies.update_import(principal, request.into_inner()).await?))
+    }
+
     async fn import(
         &self,
         request: Request<Streaming<ImportVolumePart>>,
@@ -204,7 +214,7 @@ impl VmService for VmApi {
         let principal = require_user(&request)?;
         let ImportedVms { vms, state } = self.copies.import_vms(&principal, request.into_inner()).await?;
         let view = |transfers::ImportedVm { vm, boot, notes }| {
-            Ok(ImportedVm { vm: Some(Vm { notes, ..view_of(&state, vm)? }), boot })
+            Ok(ImportedVm { vm: Some(views::with_notes(view_of(&state, vm)?, notes)), boot })
         };
         let vms = vms.into_iter().map(view).collect::<Result<_, Status>>()?;
         Ok(Response::new(ImportVmsResponse { vms }))

@@ -27,6 +27,7 @@ pub fn view(state: &PoolState, snapshot: &pool_state::state::VmSnapshot) -> v1::
         frozen: snapshot.guest == GuestFiles::Frozen,
         not_frozen,
         delete_ms: snapshot.delete_ms,
+        description: snapshot.description.clone(),
         memory: snapshot.memory.is_some(),
     }
 }
@@ -73,9 +74,12 @@ pub async fn create(
     principal: &Principal,
     request: SnapshotVmRequest,
 ) -> Result<Task, Status> {
-    let SnapshotVmRequest { meta, vm, name, no_freeze, memory } = request;
+    let SnapshotVmRequest { meta, vm, name, no_freeze, memory, description } = request;
     let vm = views::found(context.read().await?.resolve_vm(&vm))?.id;
     let command = match memory {
+        _ if !description.is_empty() => {
+            VmCommand::SnapshotVmWithDescription { vm, name, freeze: !no_freeze, memory, description }
+        }
         true => VmCommand::SnapshotVmWithMemory { vm, name },
         false => VmCommand::SnapshotVm { vm, name, freeze: !no_freeze },
     };

@@ -1,7 +1,7 @@
 //! The NBD calls of `VolumeService`: start and stop serving a volume that no VM uses.
 
 use crate::views;
-use pool_state::state::Role;
+
 use pool_state::{Command, Outcome, PoolState, command::VolumeCommand};
 use poold_core::auth::Principal;
 use poold_core::context::NodeContext;
@@ -41,16 +41,8 @@ pub async fn serve(
 
 /// Checks a listen address against the pool's `nbd-listen` policy. Admins and hosts are exempt.
 fn check_policy(state: &PoolState, principal: &Principal, listen: &ListenAddress) -> Result<(), Status> {
-    let is_admin = |name: &str| state.user(name).is_ok_and(|user| user.role == Some(Role::Admin));
-    let is_exempt = match principal {
-        Principal::Host(_) => true,
-        Principal::User(name) => is_admin(name),
-        Principal::Token { user, token } => {
-            is_admin(user) && state.access_tokens.get(token).is_some_and(|token| token.role == Role::Admin)
-        }
-    };
     let policy = &state.settings.nbd_policy;
-    if is_exempt || policy.permits(listen) {
+    if state.is_admin(&principal.to_string()) || policy.permits(listen) {
         return Ok(());
     }
     let message =

@@ -66,13 +66,15 @@ fn policy(state: &PoolState) -> String {
 pub(crate) const CALLBACK_PATH: &str = "/oidc/callback";
 
 /// First path segment of each page of the web console, as defined in `web/src/routes.tsx`.
-const SECTIONS: [&str; 11] = [
+const SECTIONS: [&str; 13] = [
     "activity",
     "alerts",
     "backups",
     "hosts",
+    "images",
     "migrations",
     "networks",
+    "firewall",
     "settings",
     "storage",
     "templates",

@@ -54,18 +54,31 @@ pub fn change(
     // A default that a client sends back stays a default.
     let reservation = ByteCount(memory_reservation_bytes);
     let is_default = [ByteCount(0), RESERVATION_DEFAULT.min(spec.memory)].contains(&reservation);
+    let secrets: std::collections::BTreeSet<_> =
+        secrets.iter().map(|it| it.split_once(':').unwrap_or((it, it))).collect();
     let container = ContainerSpec {
         image: present.image.clone(),
         process: parse_process(process.unwrap_or_default()),
         restart: policy.map(|(_, policy)| *policy).unwrap_or_default(),
         mounts: found(parse_mounts(state, mounts, &mut additions.new_mounts))?,
-        secrets: secrets.into_iter().collect(),
+        secrets: secrets.iter().map(|(name, _)| (*name).to_owned()).collect(),
+        secret_files: secrets
+            .iter()
+            .filter(|(name, file)| name != file)
+            .map(|&(name, file)| (name.to_owned(), file.to_owned()))
+            .collect(),
         files: found(parse_files(&present.files, files, &mut additions.texts))?,
         reservation: (!is_default).then_some(reservation),
         guest: present.guest,
     };
     // Settings that exceed the limits might not fit into a log entry.
     found(container.check(&additions.new_mounts))?;
+    found(require_setting(secrets.len() == container.secrets.len(), || {
+        "a secret can have only one file".into()
+    }))?;
+    if !container.secret_files.is_empty() {
+        found(state.check_feature(proto::Feature::ContainerApplications))?;
+    }
     spec.set_container(container);
     Ok(additions)
 }
@@ -212,7 +225,13 @@ pub(super) fn message(state: &PoolState, spec: &VmSpec, container: &ContainerSpe
         process: Some(process_message(&container.process)),
         restart: policy.map(|(word, _)| *word).collect(),
         mounts: container.mounts.iter().cloned().map(mount).collect(),
-        secrets: container.secrets.iter().cloned().collect(),
+        secrets: container
+            .secrets
+            .iter()
+            .map(|name| {
+                container.secret_files.get(name).map_or_else(|| name.clone(), |file| format!("{name}:{file}"))
+            })
+            .collect(),
         files: container.files.iter().cloned().map(file).collect(),
         memory_reservation_bytes: container.reserved(spec.memory).0,
     }

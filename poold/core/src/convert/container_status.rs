@@ -32,14 +32,23 @@ pub fn parse(report: v1::ContainerStatus) -> Option<ContainerStatus> {
         out_of_memory: report.out_of_memory,
         problem: problem.chars().map(printable).collect(),
         mounted: report.mounted,
+        used_percent: report
+            .used_percent
+            .into_iter()
+            .filter(|(path, percent)| path.len() <= TEXT_BYTES_MAX && *percent <= 100)
+            .take(pool_state::limits::VM_DISKS_MAX)
+            .collect(),
     })
 }
 
 /// Returns the status of a container. A stopped one has exited, even if its agent could not report that.
 #[must_use]
-pub fn message(vm: &Vm) -> Option<v1::ContainerStatus> {
+pub fn message(state: &pool_state::PoolState, vm: &Vm) -> Option<v1::ContainerStatus> {
     vm.spec.container.as_ref()?;
     let mut status = vm.container.status.clone();
+    if status.problem.is_empty() {
+        status.problem = state.full_mount(vm).unwrap_or_default();
+    }
     if vm.placement.is_none() && !vm.is_suspended() {
         if status.phase == ContainerPhase::Running {
             // These describe an earlier run.
@@ -47,10 +56,20 @@ pub fn message(vm: &Vm) -> Option<v1::ContainerStatus> {
         }
         (status.phase, status.health) = (ContainerPhase::Exited, None);
     }
-    let ContainerStatus { phase, health, restarts, exit_code, out_of_memory, problem, mounted } = status;
+    let ContainerStatus { phase, health, restarts, exit_code, out_of_memory, problem, mounted, used_percent } =
+        status;
     let process = PHASES.iter().filter(|(_, it)| *it == phase).map(|(word, _)| *word).collect();
     let health = HEALTH.iter().filter(|(_, it)| Some(*it) == health).map(|(word, _)| *word).collect();
-    Some(v1::ContainerStatus { process, health, restarts, exit_code, out_of_memory, problem, mounted })
+    Some(v1::ContainerStatus {
+        process,
+        health,
+        restarts,
+        exit_code,
+        out_of_memory,
+        problem,
+        mounted,
+        used_percent,
+    })
 }
 
 #[cfg(test)]

@@ -8,6 +8,7 @@ pub mod container_status;
 pub mod guest;
 pub mod metadata;
 mod names;
+mod nic_options;
 pub mod pc;
 pub mod spec;
 

@@ -9,7 +9,7 @@ use pool_state::{
     spec::{PcSpec, VmSpec},
 };
 use proto::{
-    pc::{DiskProfile, Firmware, GuestOs},
+    pc::{CpuModel, DiskProfile, Firmware, GuestOs, SERIAL_OF_UUID},
     v1,
 };
 use std::{fmt::Display, path::Path, str::FromStr};
@@ -28,7 +28,8 @@ const ZONEINFO: &str = "/usr/share/zoneinfo";
 pub fn needs_q35(named: &v1::PcSpec) -> bool {
     let os = named.os.clone().filter(|os| os != GuestOs::Linux.as_str());
     let (secure_boot, tpm) = (named.secure_boot.filter(|on| *on), named.tpm.filter(|on| *on));
-    v1::PcSpec { os, secure_boot, tpm, ..named.clone() } != v1::PcSpec::default()
+    let update_keys = named.update_keys.filter(|on| *on);
+    v1::PcSpec { os, secure_boot, tpm, update_keys, ..named.clone() } != v1::PcSpec::default()
 }
 
 /// Applies a request's machine and q35 settings to a spec that already has its disks and NICs. Without `machine`, the VM
@@ -53,15 +54,30 @@ pub(super) fn change(
     let present = spec.pc.take();
     if is_q35 {
         let os = named.os.as_deref().map_or(Ok(GuestOs::Linux), parse)?;
-        let disk_profile =
-            if state.has_feature(Feature::DiskProfiles) { DiskProfile::Modern } else { DiskProfile::Legacy };
-        let mut pc = present.unwrap_or_else(|| Box::new(PcSpec { disk_profile, ..PcSpec::new(os) }));
+
+        let mut pc = present.unwrap_or_else(|| Box::new(new_hardware(state, os)));
         change_platform(state, &mut pc, named)?;
         change_devices(state, spec, &mut pc, named)?;
         spec.pc = Some(pc);
         spec.pci.get_or_insert_default();
     }
     Ok(())
+}
+
+/// Returns the hardware of a VM that becomes a q35 VM now.
+fn new_hardware(state: &PoolState, os: GuestOs) -> PcSpec {
+    let mut pc = PcSpec::new(os);
+    if let Some(newest) = state.newest_machine_type() {
+        pc.machine_type.clone_from(newest);
+    }
+    if state.has_feature(Feature::DiskProfiles) {
+        pc.disk_profile = DiskProfile::Modern;
+    }
+    if state.has_feature(Feature::PcHardware) {
+        pc.cpu_model = CpuModel::Host;
+        SERIAL_OF_UUID.clone_into(&mut pc.serial_number);
+    }
+    pc
 }
 
 /// Gives a request for a new q35 VM the system `other`, unless it names one or boots a Linux kernel.
@@ -78,6 +94,10 @@ fn change_platform(state: &PoolState, pc: &mut PcSpec, named: &v1::PcSpec) -> Re
     set(&mut pc.display, named.display.as_deref())?;
     set(&mut pc.efi_loader, named.efi_loader.as_deref())?;
     set(&mut pc.disk_profile, named.disk_profile.as_deref())?;
+    set(&mut pc.cpu_model, named.cpu_model.as_deref())?;
+    set(&mut pc.serial_number, named.serial_number.as_deref())?;
+    pc.update_keys = named.update_keys.unwrap_or(pc.update_keys);
+    set(&mut pc.nic_names, named.nic_names.as_deref())?;
     // Secure Boot implies UEFI, and BIOS turns Secure Boot off. A request for both is rejected by `PcSpec::check`.
     if named.secure_boot() {
         pc.firmware = Firmware::Uefi;
@@ -183,6 +203,10 @@ pub(super) fn message(state: &PoolState, pc: &PcSpec) -> v1::PcSpec {
         firmware_image: Some(image_name(state, pc.firmware_image)),
         uuid: Some(pc.uuid.map(|uuid| Uuid::from_bytes(uuid).to_string()).unwrap_or_default()),
         efi_loader: Some(pc.efi_loader.clone()),
+        cpu_model: Some(pc.cpu_model.to_string()),
+        serial_number: Some(pc.serial_number.clone()),
+        update_keys: Some(pc.update_keys),
+        nic_names: Some(pc.nic_names.clone()),
         disk_profile: Some(pc.disk_profile.to_string()),
         firmware_volume: pc.firmware_volume.map(|volume| volume_name(state, volume)).unwrap_or_default(),
     }

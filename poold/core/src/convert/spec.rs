@@ -4,7 +4,7 @@
 use super::{
     container, guest,
     names::{image, image_name, volume_name},
-    pc,
+    nic_options, pc,
 };
 use crate::status::{detailed, found};
 use pool_state::{
@@ -56,6 +56,7 @@ pub fn with_changes(state: &PoolState, mut spec: VmSpec, named: v1::VmSpec) -> R
         bus,
         memory_max_bytes,
         container,
+        firewall,
     } = named;
     found(require_setting(container.is_none(), || {
         "it must be created from the template of an image".into()
@@ -75,10 +76,9 @@ pub fn with_changes(state: &PoolState, mut spec: VmSpec, named: v1::VmSpec) -> R
     spec.ha = ha.as_deref().map_or(Ok(spec.ha), policy)?;
     spec.priority = ha_priority.map_or(Ok(spec.priority), priority)?;
     for nic in nics {
-        let network = found(state.resolve_network(&nic.network))?.id;
-        let new = NicSpec { mac: mac(&nic.mac)?, ..NicSpec::on(network) };
-        spec.nics.push(NicSpec { ip: requested_address(state, &new, &nic.ip)?, ..new });
+        spec.nics.push(new_nic(state, nic)?);
     }
+    spec.firewall = firewall.map_or(spec.firewall, |it| it.names.into_iter().collect());
     if let Some(profile) = profile {
         spec.cpu_profile = cpu_profile(&profile)?;
     }
@@ -182,13 +182,14 @@ pub fn with_changed_nics(
         if !change.network.is_empty() {
             let network = found(state.resolve_network(&change.network))?.id;
             if network != nic.network {
-                nic = NicSpec { mac: nic.mac, ..NicSpec::on(network) };
+                nic = NicSpec { mac: nic.mac, ..nic.copy_on(network) };
             }
         }
         if let Some(mac) = mac(&change.mac)?.filter(|mac| nic.mac != Some(*mac)) {
             check_mac_is_free(state, vm, &spec, mac)?;
             nic.mac = Some(mac);
         }
+        nic_options::change(&mut nic, change)?;
         spec.nics[position] = nic;
     }
     Ok(spec)
@@ -248,12 +249,14 @@ pub fn message(state: &PoolState, spec: &VmSpec) -> v1::VmSpec {
         memory_max,
         pc,
         container,
+        firewall,
     } = spec;
     v1::VmSpec {
         container: container.as_deref().map(|it| Box::new(container::message(state, spec, it))),
         machine: Some(if pc.is_some() { pc::Q35 } else { pc::BUILTIN }.to_owned()),
         pc: pc.as_deref().map(|pc| pc::message(state, pc)),
         vcpus: Some(*vcpus),
+        firewall: Some(v1::Names { names: firewall.iter().cloned().collect() }),
         memory_bytes: Some(memory.0),
         disks: disks.iter().map(|disk| volume_name(state, disk.volume)).collect(),
         kernel: Some(image_name(state, *kernel)),
@@ -348,6 +351,8 @@ pub fn nic(state: &PoolState, nic: &NicSpec) -> v1::Nic {
         mac: nic.mac.map(|mac| mac.to_string()).unwrap_or_default(),
         ip: nic.ip.map(|ip| ip.to_string()).unwrap_or_default(),
         guest_addresses: Vec::new(),
+        options: (nic.options != Default::default()).then(|| (&nic.options).into()),
+        filter: None,
     }
 }
 
@@ -397,30 +402,16 @@ fn priority(number: u32) -> Result<u8, Status> {
         .ok_or_else(|| Status::invalid_argument(format!("ha priority {number} is not in the range {range}")))
 }
 
-/// Returns the IP address that a request names for a NIC, which must be free or belong to its MAC address already.
-fn requested_address(
-    state: &PoolState,
-    nic: &NicSpec,
-    text: &str,
-) -> Result<Option<std::net::Ipv4Addr>, Status> {
-    let is_usable =
-        |ip: &_| state.has_feature(proto::Feature::BoundRequests) && state.is_address_free(nic, *ip);
-    let is_present = |it: &NicSpec| it.mac == nic.mac && it.ip.is_some_and(|ip| ip.to_string() == text);
-    if text.is_empty() || state.vms.values().flat_map(|vm| &vm.spec.nics).any(is_present) {
-        return Ok(None);
-    }
-    let (cause, remedy) =
-        ("it is not a free address in the range of the NIC's network", "choose another one, or omit `ip`");
-    let refusal = || {
-        crate::status::detailed(
-            tonic::Code::InvalidArgument,
-            "BAD_ADDRESS",
-            &format!("address {text:.64}"),
-            remedy,
-            cause,
-        )
-    };
-    text.parse().ok().filter(is_usable).map(Some).ok_or_else(refusal)
+/// Converts a new NIC. A copy of a printed NIC, whose addresses are taken, gets new ones.
+fn new_nic(state: &PoolState, nic: v1::Nic) -> Result<NicSpec, Status> {
+    let mut new =
+        NicSpec { mac: mac(&nic.mac)?, ..NicSpec::on(found(state.resolve_network(&nic.network))?.id) };
+    let is_original = |it: &NicSpec| it.mac == new.mac && it.ip.is_some_and(|ip| ip.to_string() == nic.ip);
+    let is_copy = nic.options.as_ref().is_none_or(|it| !it.fixed_ip)
+        && state.vms.values().flat_map(|vm| &vm.spec.nics).any(is_original);
+    let ip = if is_copy { String::new() } else { nic.ip };
+    nic_options::change(&mut new, &v1::NicChange { ip, options: nic.options, ..Default::default() })?;
+    Ok(new)
 }
 
 #[cfg(test)]

@@ -246,6 +246,7 @@ impl Restore<'_, '_> {
                         offset: offset + run.start as u64,
                         data: chunk[run].to_vec(),
                         damaged: false,
+                        ..Default::default()
                     };
                     if volume.send(piece).await.is_err() {
                         // The write has failed, and reports the cause.

@@ -41,6 +41,8 @@ pub struct Settings {
     pub(super) volumes: Vec<VolumeIdentity>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) template: Option<SavedTemplate>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    rule_sets: Vec<pool_state::state::RuleSet>,
 }
 
 /// An image that the VM uses.
@@ -180,6 +182,8 @@ impl Settings {
         let Some(spec) = &capture.spec else { return Ok(settings) };
         let changed =
             || Status::failed_precondition("the VM's boot settings changed during the run; run it again");
+        settings.rule_sets =
+            spec.firewall.iter().filter_map(|name| state.rule_sets.get(name)).cloned().collect();
         for id in spec.nics.iter().map(|nic| nic.network) {
             settings
                 .networks
@@ -275,6 +279,7 @@ impl Settings {
                 seed_texts,
                 libtpms: self.libtpms,
                 empty_volumes: Vec::new(),
+                rule_sets: self.rule_sets.clone(),
             },
             notes,
         })

@@ -1,8 +1,8 @@
 //! Lease client: renews this host's lease and forwards its deadline to the VM processes.
 
 use super::held::Lease;
-use super::leader::Grant;
 use proto::v1::lease_service_client::LeaseServiceClient;
+use storage::LeaseGrant;
 
 use super::{LeaderHandle, fencing};
 use crate::supervisor::{ProcessKey, ProcessStatus, ProcessView, Supervisor};
@@ -25,9 +25,22 @@ const RENEWALS_MAX: usize = 16;
 #[derive(Clone, Default)]
 pub struct LeaseClient {
     lease: watch::Sender<Lease>,
+    /// For each router, the revision of the state that its gate follows.
+    routers: watch::Sender<std::collections::BTreeMap<proto::NetworkId, u64>>,
 }
 
 impl LeaseClient {
+    pub(crate) fn deadline_ns(&self) -> u64 {
+        self.lease.borrow().deadline_ns
+    }
+
+    pub(crate) fn note_router(&self, network: proto::NetworkId, revision: Option<u64>) {
+        self.routers.send_modify(|all| {
+            all.remove(&network);
+            all.extend(revision.map(|it| (network, it)));
+        });
+    }
+
     /// Returns the time until this host's lease ends.
     #[must_use]
     pub fn remaining(&self) -> Duration {
@@ -71,7 +84,7 @@ pub async fn run_client(
     tokio::join!(
         renew_task(&context, &supervisor, &leader, &client, &identity),
         pass_task(&context, &supervisor, &client),
-        fencing::run(&context, &supervisor, client.lease.subscribe())
+        fencing::run(&context, &supervisor, client.lease.subscribe(), client.routers.subscribe())
     );
 }
 
@@ -92,7 +105,7 @@ async fn renew_task(
     loop {
         let retry = lease.retry_ns(boottime_ns()).map_or(Duration::MAX, Duration::from_nanos);
         tokio::select! {
-        Some((sent_ns, Grant { ttl_ms, lease_ms })) = answered.recv() => {
+        Some((sent_ns, LeaseGrant { ttl_ms, lease_ms })) = answered.recv() => {
             // An answer that has expired may predate a change of the recovery time.
             if ttl_ms.saturating_mul(1_000_000) > boottime_ns().saturating_sub(sent_ns) {
                 lease.set_length(lease_ms);
@@ -115,14 +128,14 @@ async fn renew_task(
                 if let Some(followed) = granted.quorum_time(sent_ns) {
                     context.consensus.note_lease(followed, granted.applied);
                 }
-                answer.send((sent_ns, Grant { ttl_ms: granted.ttl_ms, lease_ms: granted.lease_ms }));
+                answer.send((sent_ns, LeaseGrant { ttl_ms: granted.ttl_ms, lease_ms: granted.lease_ms }));
             }
         });
     }
 }
 
 /// The leader's response to a lease renewal.
-struct LeaseGrant {
+struct Renewed {
     /// Granted lease duration in milliseconds, or 0 if the renewal was refused.
     ttl_ms: u64,
     /// Length of a whole lease.
@@ -131,7 +144,7 @@ struct LeaseGrant {
     applied: u64,
 }
 
-impl LeaseGrant {
+impl Renewed {
     /// Returns a lower bound, on CLOCK_BOOTTIME, for the time at which a quorum last acknowledged the leader. The bound
     /// follows from the granted TTL, because the leader shortens the full TTL, `lease_ms`, by the age of that
     /// acknowledgement.
@@ -142,16 +155,12 @@ impl LeaseGrant {
 }
 
 /// Asks the leader to renew this host's lease. Returns `None` if there is no leader or the call fails.
-async fn renew(
-    context: &NodeContext,
-    leader: &LeaderHandle,
-    request: RenewLeaseRequest,
-) -> Option<LeaseGrant> {
+async fn renew(context: &NodeContext, leader: &LeaderHandle, request: RenewLeaseRequest) -> Option<Renewed> {
     let leading = context.consensus.leader()?;
     if leading == context.host {
-        let Grant { ttl_ms, lease_ms } = leader.renew(&context.consensus, context.host).await;
+        let LeaseGrant { ttl_ms, lease_ms } = leader.renew(&context.consensus, context.host).await;
         leader.clocks.lead(context.consensus.local().members().filter(|host| host.is_up()).count());
-        return Some(LeaseGrant { ttl_ms, lease_ms, applied: 0 });
+        return Some(Renewed { ttl_ms, lease_ms, applied: 0 });
     }
     let sent = boottime();
     let request = &request;
@@ -168,7 +177,7 @@ async fn renew(
             }
             let lease_ms =
                 if lease_ms == 0 { context.consensus.local().settings.timing.lease_ttl_ms } else { lease_ms };
-            Some(LeaseGrant { ttl_ms, lease_ms, applied })
+            Some(Renewed { ttl_ms, lease_ms, applied })
         }
         Err(status) => {
             tracing::debug!(leader = %leading, error = status.message(), "lease not renewed");
@@ -307,8 +316,7 @@ mod tests {
 
     #[test]
     fn a_lease_tells_when_a_majority_followed_its_leader() {
-        let followed =
-            |ttl_ms| LeaseGrant { ttl_ms, lease_ms: 10_000, applied: 7 }.quorum_time(20_000_000_000);
+        let followed = |ttl_ms| Renewed { ttl_ms, lease_ms: 10_000, applied: 7 }.quorum_time(20_000_000_000);
         assert_eq!(followed(9_600), Some(Duration::from_millis(19_600)));
         assert_eq!(followed(0), None, "it was not granted");
     }

@@ -4,10 +4,17 @@ use super::held::Lease;
 use crate::supervisor::{ProcessStatus, Supervisor};
 use pool_state::{command::HostCommand, state::Unfenced};
 use poold_core::context::NodeContext;
+use proto::NetworkId;
+use std::collections::BTreeMap;
 use tokio::sync::watch;
 
 /// Checks the record at each extension of the lease, until the node stops.
-pub async fn run(context: &NodeContext, supervisor: &Supervisor, mut deadlines: watch::Receiver<Lease>) {
+pub async fn run(
+    context: &NodeContext,
+    supervisor: &Supervisor,
+    mut deadlines: watch::Receiver<Lease>,
+    routers: watch::Receiver<BTreeMap<NetworkId, u64>>,
+) {
     let host = context.host;
     let work = async {
         while deadlines.changed().await.is_ok() {
@@ -21,7 +28,9 @@ pub async fn run(context: &NodeContext, supervisor: &Supervisor, mut deadlines: 
                         && status.lease_deadline_ns <= deadline_ns
                 };
                 let mut vms = supervisor.processes().into_iter().filter(|it| it.key.subject.vm().is_some());
-                if vms.all(|process| process.status.is_some_and(is_fenced)) {
+                let are_routers_fenced =
+                    state.routers_on(host).all(|id| routers.borrow().get(&id) >= Some(&since));
+                if are_routers_fenced && vms.all(|process| process.status.is_some_and(is_fenced)) {
                     context.report(HostCommand::FencingRestored { host, since }.into()).await;
                 }
             }

@@ -22,6 +22,7 @@ use std::{
     sync::Arc,
     time::Duration,
 };
+use storage::LeaseGrant;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep_until};
 
@@ -63,15 +64,6 @@ impl Decision {
     }
 }
 
-/// The leader's answer to a renewal.
-#[derive(Debug, Clone, Copy, Default)]
-pub struct Grant {
-    /// The granted time, counted from when the request was sent, or 0 if refused.
-    pub ttl_ms: u64,
-    /// Length of a whole lease.
-    pub lease_ms: u64,
-}
-
 #[derive(Clone, Copy)]
 enum Holder {
     Host(HostId),
@@ -80,7 +72,7 @@ enum Holder {
 
 struct Renewal {
     holder: Holder,
-    answer: oneshot::Sender<Grant>,
+    answer: oneshot::Sender<LeaseGrant>,
 }
 
 /// The lease table's view of host liveness. Empty when this host is not the leader.
@@ -116,23 +108,24 @@ impl LeaderHandle {
     }
 
     /// Renews the lease of a host.
-    pub async fn renew(&self, consensus: &Consensus, host: HostId) -> Grant {
+    pub async fn renew(&self, consensus: &Consensus, host: HostId) -> LeaseGrant {
         consensus.note_renewal(host);
         consensus.await_heartbeat().await;
         self.ask(Holder::Host(host)).await
     }
 
-    pub(super) async fn renew_guest(&self, renewal: GuestRenewal) -> Grant {
+    pub(super) async fn renew_guest(&self, renewal: GuestRenewal) -> LeaseGrant {
         self.ask(Holder::Guest(renewal)).await
     }
 
-    async fn ask(&self, holder: Holder) -> Grant {
+    async fn ask(&self, holder: Holder) -> LeaseGrant {
+        const NO_LEASE: LeaseGrant = LeaseGrant { ttl_ms: 0, lease_ms: 0 };
         let (answer, answered) = oneshot::channel();
         // Refuse the lease if the leader task has ended.
         if self.renewals.send(Renewal { holder, answer }).await.is_err() {
-            return Grant::default();
+            return NO_LEASE;
         }
-        answered.await.unwrap_or_default()
+        answered.await.unwrap_or(NO_LEASE)
     }
 
     /// Returns how far each other host's clock is ahead of this host's, in milliseconds.
@@ -205,7 +198,8 @@ async fn table_task(context: &NodeContext, mut queue: LeaderQueue, decisions: mp
                     due = due.min(Instant::now() + tick);
                 }
                 // The send fails only if the host's lease renewal request has timed out. The host then retries.
-                let _ = renewal.answer.send(Grant { ttl_ms, lease_ms: state.settings.timing.lease_ttl_ms });
+                let _ =
+                    renewal.answer.send(LeaseGrant { ttl_ms, lease_ms: state.settings.timing.lease_ttl_ms });
             }
             None if leads.is_some() => {
                 let age_ms = context.consensus.quorum_ack_age().map_or(u64::MAX, milliseconds);

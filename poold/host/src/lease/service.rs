@@ -1,7 +1,6 @@
 //! gRPC `LeaseService`, which passes other hosts' renewals to the leader task.
 
 use super::LeaderHandle;
-use super::leader::Grant;
 use pool_state::lease::GuestRenewal;
 use poold_core::auth::require_host;
 use poold_core::clock::pool_ms;
@@ -11,6 +10,7 @@ use proto::{
     HostId,
     v1::{RenewLeaseRequest, RenewLeaseResponse, lease_service_server::LeaseService},
 };
+use storage::LeaseGrant;
 use tonic::{Request, Response, Status};
 
 /// Implementation of the gRPC `LeaseService`.
@@ -38,7 +38,7 @@ impl LeaseService for LeaseApi {
             return Err(Status::permission_denied(format!("{caller} asked for the lease of {host}")));
         }
         self.leader.clocks.note(host, request.get_ref().clock_ms);
-        let Grant { ttl_ms, lease_ms } = self.leader.renew(&self.context.consensus, host).await;
+        let LeaseGrant { ttl_ms, lease_ms } = self.leader.renew(&self.context.consensus, host).await;
         let leader_id = self.context.consensus.leader().map_or(0, |leader| leader.0);
         let applied_index = self.context.consensus.complete_revision();
         Ok(Response::new(RenewLeaseResponse {
@@ -61,7 +61,7 @@ impl LeaseService for LeaseApi {
             volume_epoch: Epoch(volume_epoch),
             process_epoch: Epoch(process_epoch),
         };
-        let Grant { ttl_ms, lease_ms } = self.leader.renew_guest(renewal).await;
+        let LeaseGrant { ttl_ms, lease_ms } = self.leader.renew_guest(renewal).await;
         Ok(Response::new(RenewLeaseResponse { ttl_ms, lease_ms, ..Default::default() }))
     }
 }

@@ -69,7 +69,7 @@ pub fn who_has(
     own: MacAddress,
     addresses: &[Ipv4Addr],
 ) -> io::Result<BTreeMap<Ipv4Addr, MacAddress>> {
-    let mut socket = File::from(open(link)?);
+    let mut socket = File::from(open(link, TYPE_ARP)?);
     let mut claimed = BTreeMap::new();
     for _ in 0..PROBES {
         for address in addresses.iter().filter(|address| !claimed.contains_key(*address)) {
@@ -107,8 +107,8 @@ fn wait(socket: &File, time: Duration) -> io::Result<()> {
     }
 }
 
-/// Opens a packet socket for the ARP frames of one link.
-fn open(link: u32) -> io::Result<OwnedFd> {
+/// Opens a non-blocking packet socket for one EtherType on a link.
+pub fn open(link: u32, ether_type: u16) -> io::Result<OwnedFd> {
     let flags = libc::SOCK_RAW | libc::SOCK_CLOEXEC | libc::SOCK_NONBLOCK;
     // SAFETY: the call takes only integers.
     let fd = Errno::result(unsafe { libc::socket(libc::AF_PACKET, flags, 0) })?;
@@ -117,7 +117,7 @@ fn open(link: u32) -> io::Result<OwnedFd> {
     // SAFETY: `sockaddr_ll` contains only integers, for which zero is valid.
     let mut address: libc::sockaddr_ll = unsafe { std::mem::zeroed() };
     address.sll_family = libc::AF_PACKET as u16;
-    address.sll_protocol = TYPE_ARP.to_be();
+    address.sll_protocol = ether_type.to_be();
     address.sll_ifindex = i32::try_from(link).map_err(io::Error::other)?;
     let length = size_of::<libc::sockaddr_ll>() as u32;
     // SAFETY: the address lives on this stack frame and has this length.

@@ -44,6 +44,11 @@ pub fn routed(bridge: &str) -> Vec<String> {
     vec![format!("-i {bridge}"), format!("-o {bridge} -m conntrack --ctstate RELATED,ESTABLISHED")]
 }
 
+/// Returns the iptables match for connections to a network's forwarded ports.
+pub fn published(bridge: &str) -> String {
+    format!("-o {bridge} -m conntrack --ctstate DNAT")
+}
+
 impl SharedChain {
     /// Returns the chain's name in the nftables ruleset, or `None` for the legacy backend.
     pub fn name(self) -> Option<ChainName> {

@@ -6,8 +6,8 @@ use futures::TryStreamExt as _;
 use proto::MacAddress;
 use rtnetlink::packet_route::address::{AddressAttribute, AddressHeaderFlags, AddressMessage};
 use rtnetlink::packet_route::link::{
-    AfSpecInet, AfSpecInet6, AfSpecUnspec, InfoData, InfoKind, InfoVlan, LinkAttribute, LinkFlags, LinkInfo,
-    LinkMessage,
+    AfSpecInet, AfSpecInet6, AfSpecUnspec, InfoBridge, InfoData, InfoKind, InfoVlan, LinkAttribute,
+    LinkFlags, LinkInfo, LinkMessage,
 };
 use rtnetlink::packet_route::route::{
     RouteAddress, RouteAttribute, RouteHeader, RouteMessage, RouteProtocol, RouteType,
@@ -224,6 +224,7 @@ fn link(message: &LinkMessage) -> Link {
             LinkAttribute::AfSpecUnspec(families) => note_protocols(&mut link, families),
             LinkAttribute::LinkInfo(infos) => {
                 tag = infos.iter().find_map(vlan_tag);
+                link.filters_vlans = infos.iter().any(|info| matches!(info, LinkInfo::Data(InfoData::Bridge(all)) if all.contains(&InfoBridge::VlanFiltering(true))));
                 link.is_bridge = infos.iter().any(|info| matches!(info, LinkInfo::Kind(InfoKind::Bridge)));
                 link.is_tap = infos.iter().any(|info| matches!(info, LinkInfo::Kind(InfoKind::Tun)));
             }

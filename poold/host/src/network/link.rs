@@ -2,7 +2,7 @@
 
 use super::link_name::interface_name;
 use pool_state::state::{HostAddress, HostRoute};
-use proto::{HostId, MacAddress};
+use proto::{HostId, Ipv4Subnet, MacAddress, NetworkId};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 /// A network link as reported by the kernel.
@@ -43,6 +43,8 @@ pub struct Link {
     /// Whether `rp_filter` and `arp_ignore` are set, so that a link without an address accepts no IPv4 packets for the
     /// host.
     pub filters_ipv4: bool,
+    /// Whether it is a bridge with VLAN filtering.
+    pub filters_vlans: bool,
 }
 
 /// The destination of an IPv4 route.
@@ -82,6 +84,12 @@ impl LinkOwner {
         format!("pool {} {}", self.pool_id, self.host)
     }
 
+    /// Returns the MAC address of a NAT bridge. It is the same on all hosts, because a guest keeps its ARP cache when it
+    /// migrates.
+    pub fn gateway_address(&self, bridge: &str) -> MacAddress {
+        Self { host: HostId(0), ..self.clone() }.bridge_address(bridge)
+    }
+
     /// Returns the MAC address of a pool-created bridge, which is deterministic and never collides with a VM's.
     pub fn bridge_address(&self, bridge: &str) -> MacAddress {
         // First byte of a bridge's MAC address: locally administered, and different from the 0x0a that VM addresses
@@ -99,11 +107,16 @@ pub fn own_bridge(network: u64) -> String {
 }
 
 impl Link {
+    /// Returns whether this port of a bridge leads to a guest or a router, and not to other hosts.
+    pub fn is_endpoint(&self) -> bool {
+        self.is_tap || self.alias.ends_with(ROUTER_MARK)
+    }
+
     /// Returns whether the pool created this link, as opposed to it being part of the host's own networks.
     pub fn is_of_pool(&self, ours: &LinkOwner) -> bool {
         // A bridge that the pool has just created has no alias yet, so recognize it by its name prefix.
         let is_new = self.alias.is_empty() && self.name.starts_with("pnet") && self.is_bridge;
-        self.alias == ours.alias() || is_new
+        self.alias == ours.alias() || self.alias.starts_with(&(ours.alias() + " ")) || is_new
     }
 
     /// Returns whether an IPv4 default route uses this link.
@@ -132,5 +145,38 @@ impl Link {
         let description =
             |route: &Route| HostRoute { link: self.name.clone(), to: route.to, prefix_len: route.prefix_len };
         self.routes.iter().map(description)
+    }
+}
+
+/// Ends the alias of the host's side of a router's interface.
+pub const ROUTER_MARK: &str = " router";
+
+/// The link between a router and its host, for `--exit host`. It is set up like a NAT network with one guest.
+#[derive(Debug, Clone, Copy)]
+pub struct Transit {
+    pub id: NetworkId,
+    pub subnet: Ipv4Subnet,
+    pub host: Ipv4Addr,
+    pub router: Ipv4Addr,
+}
+
+impl Transit {
+    /// Sets its ID apart from those of networks, which are indexes of the Raft log.
+    const ID_FLAG: u64 = 1 << 63;
+
+    pub fn new(network: NetworkId, vni: u32) -> Self {
+        let [host, router] = [1, 2]
+            .map(|number| Ipv4Addr::from_bits(Ipv4Addr::new(169, 254, 100, 0).to_bits() + 4 * vni + number));
+        Self {
+            id: NetworkId(network.0 | Self::ID_FLAG),
+            subnet: Ipv4Subnet::of(host, 30).expect("30 is a prefix length"),
+            host,
+            router,
+        }
+    }
+
+    /// Maps the ID of a transit link to that of its network, and any other ID to itself.
+    pub fn network_of(id: NetworkId) -> NetworkId {
+        NetworkId(id.0 & !Self::ID_FLAG)
     }
 }

@@ -27,18 +27,23 @@ mod iptables;
 mod kernel;
 mod link;
 mod link_name;
+mod listeners;
+mod namespace;
 mod nat;
 mod neighbours;
 mod overlap;
+mod overlay;
 mod plan;
 mod programs;
 mod report;
 mod resolvers;
+mod router;
 mod routing;
 mod ruleset;
 #[cfg(test)]
 mod sandbox;
 mod tap;
+mod trunks;
 
 pub use forward::forward_drops;
 pub use interfaces::host_interfaces;
@@ -54,7 +59,7 @@ use link::LinkOwner;
 use plan::DesiredNetworks;
 use pool_state::{
     Command, PoolState,
-    command::NetworkCommand,
+    command::{NetworkCommand, PrivateCommand},
     features::Feature,
     state::{HostNetwork, NetworkFault, Unready, Vm},
 };
@@ -120,7 +125,7 @@ struct Shared {
     context: NodeContext,
     privilege: Privilege,
     /// The host's firewall rules. This lock also serializes the network reconciliation passes.
-    firewall: Arc<Mutex<Firewall>>,
+    backends: Arc<Mutex<Backends>>,
     last_pass: std::sync::Mutex<Pass>,
 }
 
@@ -130,6 +135,8 @@ struct Pass {
     /// Problems with the firewall and the network links that this reconciliation pass found.
     findings: Findings,
     mtus: BTreeMap<NetworkId, u32>,
+    /// The key of this host's WireGuard interface.
+    public_key: Option<[u8; 32]>,
 }
 
 /// Host-dependent settings of guest NICs.
@@ -151,8 +158,9 @@ impl Networks {
     /// Creates the handle for the host's networks, without changing the host's network configuration.
     pub fn new(context: NodeContext, privilege: Privilege, boot_id: &str) -> Self {
         let firewall = Firewall::new(Routing::new(&context.data_dir, Path::new("/"), boot_id));
-        let (firewall, last_pass) = (Arc::new(Mutex::new(firewall)), std::sync::Mutex::default());
-        Self { shared: Arc::new(Shared { context, privilege, firewall, last_pass }) }
+        let backends = Backends { firewall, overlay: Default::default(), trunks: Default::default() };
+        let (backends, last_pass) = (Arc::new(Mutex::new(backends)), std::sync::Mutex::default());
+        Self { shared: Arc::new(Shared { context, privilege, backends, last_pass }) }
     }
 
     /// Returns the NIC settings for a VM whose taps have just been opened.
@@ -162,11 +170,16 @@ impl Networks {
     }
 
     /// Reconciles the host's networks and reports their status to the pool until the node stops.
-    pub async fn run(self, supervisor: Supervisor) {
+    pub async fn run(self, supervisor: Supervisor, lease: crate::lease::LeaseClient) {
         if self.shared.context.caught_up().await {
             // Run status reporting in its own loop, so that it doesn't stall reconciliation when it blocks without
             // quorum.
-            tokio::join!(self.reconcile_loop(&supervisor), self.report_loop());
+            let routers = async {
+                if self.shared.privilege != Privilege::None {
+                    self.context().shutdown.run_until_cancelled(router::run(&self, &lease)).await;
+                }
+            };
+            tokio::join!(self.reconcile_loop(&supervisor), self.report_loop(), routers);
         }
     }
 
@@ -180,14 +193,14 @@ impl Networks {
         loop {
             let state = states.borrow_and_update().clone();
             let keys: Vec<_> = supervisor.processes().iter().map(|process| process.key).collect();
-            let wanted = DesiredNetworks::of(&state, &keys);
+            let wanted = DesiredNetworks::of(&state, &keys).at_host(&state, context.host);
             let is_idle = wanted.is_empty() && !self.last_pass().findings.is_limiting;
             let is_due = match &last {
                 Some((known, due)) if *known == wanted => !is_idle && *due <= Instant::now(),
                 _ => true,
             };
             if is_due {
-                match self.converge(&state, &keys).await {
+                match self.converge(&keys).await {
                     Ok(()) => last = Some((wanted, polling::due(PASS_INTERVAL).into_std())),
                     Err(error) => {
                         tracing::warn!(%error, "reconciling the networks of this host failed");
@@ -214,6 +227,13 @@ impl Networks {
                 () = context.shutdown.cancelled() => return,
             }
             let state = context.consensus.local();
+            let new_key = self
+                .last_pass()
+                .public_key
+                .filter(|key| state.tunnels.get(&context.host).is_none_or(|it| it.public_key != *key));
+            if let Some(public_key) = new_key {
+                context.report(PrivateCommand::TunnelKey { host: context.host, public_key }.into()).await;
+            }
             let known = state.hosts.get(&context.host).filter(|_| state.has_feature(Feature::HostNetworks));
             let Some(known) = known.map(|host| &host.network) else { continue };
             let basis = ReportInputs {
@@ -247,7 +267,8 @@ impl Networks {
 
     async fn read_status(&self, state: &PoolState, basis: &ReportInputs) -> Result<HostNetwork, KernelError> {
         let links = Kernel::connect()?.links().await?;
-        let (ours, wanted) = (self.ours(state), DesiredNetworks::of(state, &[]));
+        let (ours, wanted) =
+            (self.ours(state), DesiredNetworks::of(state, &[]).at_host(state, self.context().host));
         let mut found =
             report::current_status(&ours, &wanted, &links, &basis.findings, basis.name_servers.clone());
         if !state.has_feature(Feature::NatIsolation) {
@@ -258,6 +279,10 @@ impl Networks {
             found.unready = state.networks.keys().map(|network| (*network, missing.clone())).collect();
         }
         Ok(found)
+    }
+
+    fn context(&self) -> &NodeContext {
+        &self.shared.context
     }
 
     fn ours(&self, state: &PoolState) -> LinkOwner {
@@ -291,13 +316,13 @@ impl Networks {
             return Err(NetworkError::NotRoot);
         }
         // Set up the bridges first, so that a problem is reported before any tap is created.
-        self.converge(state, &[]).await?;
+        self.converge(&[]).await?;
         self.check_ready(state, vm).await?;
         let mut taps = Vec::new();
         for (number, _) in vm.running_spec().plugged_nics() {
             taps.push(tap::open(&tap::name(key, number)?)?);
         }
-        self.converge(state, &[key]).await?;
+        self.converge(&[key]).await?;
         self.check_ready(state, vm).await?;
         Ok(taps)
     }
@@ -326,13 +351,13 @@ impl Networks {
         if self.shared.privilege == Privilege::None {
             return Err(NetworkError::NotRoot);
         }
-        self.converge(state, &[]).await?;
+        self.converge(&[]).await?;
         self.check_ready(state, vm).await?;
         let mut taps = Vec::new();
         for (number, mac) in missing {
             taps.push((mac, tap::open(&tap::name(key, number)?)?));
         }
-        self.converge(state, &[key]).await?;
+        self.converge(&[key]).await?;
         Ok(taps)
     }
 
@@ -350,18 +375,17 @@ impl Networks {
     }
 
     /// Reconciles links and firewall until they match the desired configuration.
-    async fn converge(&self, state: &PoolState, keys: &[ProcessKey]) -> Result<(), NetworkError> {
-        let mut firewall = self.shared.firewall.clone().lock_owned().await;
-        let (ours, wanted) = (self.ours(state), DesiredNetworks::of(state, keys));
+    async fn converge(&self, keys: &[ProcessKey]) -> Result<(), NetworkError> {
+        let mut backends = self.shared.backends.clone().lock_owned().await;
+        // A caller's older state would remove the links of newer networks.
+        let state = &self.context().consensus.unfiltered();
+        let (ours, wanted) =
+            (self.ours(state), DesiredNetworks::of(state, keys).at_host(state, self.context().host));
         let (links, planned) = Kernel::connect()?.converge(&ours, &wanted).await?;
-        let dns = if wanted.nat.networks.is_empty() { Vec::new() } else { nat::guest_dns(&name_servers()) };
-        let needs = FirewallInputs::new(&ours, &wanted, &links, dns);
-        // Hold the firewall lock until the result is recorded, so that concurrent reconciliation passes record theirs
-        // in order.
-        let (mut findings, _firewall) =
-            tokio::task::spawn_blocking(move || (firewall.apply(needs), firewall)).await?;
-        findings.problems.extend(planned.problems);
-        self.record_pass(state, Pass { findings, mtus: report::mtus(&wanted, &links) });
+        let (mut pass, _backends) =
+            tokio::task::spawn_blocking(move || (backends.apply(&ours, wanted, &links), backends)).await?;
+        pass.findings.problems.extend(planned.problems);
+        self.record_pass(state, pass);
         Ok(())
     }
 
@@ -381,5 +405,34 @@ impl Networks {
         // Ignore lock poisoning: the result of the last reconciliation pass is only replaced whole, so it is always
         // consistent.
         self.shared.last_pass.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// The parts of a pass that run programs, and therefore block.
+struct Backends {
+    firewall: Firewall,
+    overlay: overlay::Overlay,
+    trunks: trunks::Trunks,
+}
+
+impl Backends {
+    fn apply(&mut self, ours: &LinkOwner, mut wanted: DesiredNetworks, links: &[link::Link]) -> Pass {
+        let taken_ports = listeners::withhold_forwards(&mut wanted.nat);
+        let overlay = self.overlay.apply(ours, &wanted.overlay, links);
+        let dns = if wanted.nat.networks.is_empty() { Vec::new() } else { nat::guest_dns(&name_servers()) };
+        let mut findings = self.firewall.apply(FirewallInputs::new(ours, &wanted, links, dns));
+        findings
+            .problems
+            .extend(overlay.missing.into_iter().map(|(id, problem)| (id, Problem::Failed(problem))));
+        findings.drops.extend(taken_ports.into_iter().chain(overlay.degraded));
+        for (id, tap, vlans) in &wanted.trunks {
+            findings.drops.extend(
+                self.trunks
+                    .apply(tap, vlans, links)
+                    .err()
+                    .map(|error| (*id, format!("can't add VLANs to {tap}: {error}"))),
+            );
+        }
+        Pass { findings, mtus: report::mtus(&wanted, links), public_key: self.overlay.public_key }
     }
 }

@@ -10,13 +10,13 @@
 //!
 //! The table is always replaced whole, in one transaction.
 
-use super::link::own_bridge;
+use super::link::{Transit, own_bridge};
 use pool_state::{
     PoolState,
     limits::DNS_MAX,
-    state::{HostAddresses, HostNetwork, NetworkLink},
+    state::{Exit, HostAddresses, HostNetwork, NetworkLink},
 };
-use proto::{Ipv4Range, Ipv4Subnet, NetworkId};
+use proto::{HostId, Ipv4Range, Ipv4Subnet, NetworkId, nic::Forward, traffic::protocol_name};
 use std::{
     collections::{BTreeMap, BTreeSet},
     fmt::Display,
@@ -59,6 +59,8 @@ pub struct NatPolicy {
     pub internal: BTreeSet<(Ipv4Addr, u8)>,
     /// The DNS servers that the pool's hosts offer to their guests, each with its position in the offering host's list.
     pub host_dns: BTreeMap<Ipv4Addr, usize>,
+    /// Ports of this host's addresses that lead to a guest or a router.
+    pub forwards: Vec<(NetworkId, Ipv4Addr, Forward)>,
 }
 
 /// The bridges on which forwarding stays allowed while the pool restricts IP forwarding to its own interfaces.
@@ -101,7 +103,7 @@ impl NatPolicy {
             Some((network.id, nat))
         });
         let mut policy = Self { networks: networks.collect(), ..Self::default() };
-        if !policy.networks.is_empty() {
+        if !policy.networks.is_empty() || !state.private_networks.is_empty() {
             state.members().for_each(|host| policy.add_host(&host.address, &host.addresses, &host.network));
         }
         policy
@@ -155,6 +157,19 @@ impl NatPolicy {
             }
             prerouting.extend(self.dns_redirects(network, own_dns));
             postrouting.push(format!("ip saddr {subnet} oifname != \"{bridge}\" masquerade"));
+        }
+        if !self.forwards.is_empty() {
+            // With br_netfilter, this hook also sees the frames that guests send to a router over a bridge.
+            prerouting.push("iifname != \"pnet*\" fib daddr type local jump published".to_owned());
+            // Migrations use any UDP port.
+            let mut rules = vec!["ip saddr @hosts meta l4proto udp return".to_owned()];
+            rules.extend(self.forwards.iter().map(|(_, to, forward)| dnat(*forward, *to)));
+            chain("published", "", rules);
+            chain(
+                "output",
+                "type nat hook output priority -100;",
+                vec!["ip daddr != 127.0.0.0/8 fib daddr type local jump published".to_owned()],
+            );
         }
         chain("input", "type filter hook input priority filter;", input);
         chain("forward", "type filter hook forward priority filter;", self.forward(limit));
@@ -243,9 +258,51 @@ fn accept_replies(interfaces: &str) -> [String; 3] {
 }
 
 /// Formats an anonymous nft set, or returns `None` for no elements, since nft has no empty anonymous set.
-fn set(elements: impl IntoIterator<Item: Display>) -> Option<String> {
+pub fn set(elements: impl IntoIterator<Item: Display>) -> Option<String> {
     let elements: Vec<String> = elements.into_iter().map(|element| element.to_string()).collect();
     (!elements.is_empty()).then(|| format!("{{ {} }}", elements.join(", ")))
+}
+
+/// Returns the rule that sends a forward's ports to an address.
+pub fn dnat(Forward { protocol, public, guest }: Forward, to: Ipv4Addr) -> String {
+    let port = if guest == public { String::new() } else { format!(":{guest}") };
+    format!("{} dport {public} dnat to {to}{port}", protocol_name(protocol))
+}
+
+impl NatPolicy {
+    /// Adds the transit links of a host's routers, and the forwards that arrive at its addresses.
+    pub fn add_local(&mut self, state: &PoolState, host: HostId) {
+        for id in self.networks.keys() {
+            let local = state.forwards_on(*id).filter(|(vm, ..)| vm.placement == Some(host));
+            self.forwards.extend(local.filter_map(|(_, nic, forward)| Some((*id, nic.ip?, forward))));
+        }
+        for (id, private) in state.private_networks.iter() {
+            let is_local = private.exit == Exit::Host
+                && [private.router.host, private.router.next].contains(&Some(host));
+            let Some(addressing) =
+                state.networks.get(id).and_then(|it| it.addressing.clone()).filter(|_| is_local)
+            else {
+                continue;
+            };
+            let transit = Transit::new(*id, private.vni);
+            let (bridge, open) = (own_bridge(transit.id.0), Some(addressing.open.unwrap_or_default()));
+            self.networks.insert(
+                transit.id,
+                NatNetwork {
+                    bridge,
+                    subnet: transit.subnet,
+                    gateway: transit.host,
+                    dns: addressing.dns,
+                    open,
+                },
+            );
+            self.forwards.extend(
+                state
+                    .forwards_on(*id)
+                    .map(|(.., it)| (*id, transit.router, Forward { guest: it.public, ..it })),
+            );
+        }
+    }
 }
 
 #[cfg(test)]

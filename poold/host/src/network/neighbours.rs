@@ -40,7 +40,7 @@ fn addresses_of(state: &PoolState, vm: &Vm) -> BTreeMap<NetworkId, VmAddresses> 
     let mut own: BTreeMap<NetworkId, VmAddresses> = BTreeMap::new();
     for nic in &vm.running_spec().nics {
         let link = state.networks.get(&nic.network).map(|network| &network.link);
-        if let (Some(ip), true) = (nic.ip, link.is_some_and(|link| *link != NetworkLink::Nat)) {
+        if let (Some(ip), true) = (nic.ip, link.is_some_and(NetworkLink::is_lan)) {
             let own = own.entry(nic.network).or_default();
             own.ips.insert(ip);
             own.macs.extend(nic.mac);

@@ -31,3 +31,30 @@ pub fn run(program: &str, arguments: &[&str], input: &str) -> io::Result<String>
     let cause = cause.map_or_else(|| output.status.to_string(), ToOwned::to_owned);
     Err(io::Error::other(format!("{program}: {cause}")))
 }
+
+/// Runs `ip` or `bridge` with one command on each line.
+pub fn batch(program: &str, commands: &str) -> io::Result<()> {
+    if commands.is_empty() { Ok(()) } else { run(program, &["-batch", "-"], commands).map(drop) }
+}
+
+/// Loads an nftables script in one transaction.
+pub fn nft(script: &str) -> io::Result<()> {
+    run("nft", &["-f", "-"], script).map(drop)
+}
+
+/// Fails with the command that installs those of the programs that are missing. Each is given with its package.
+pub fn require(programs: &[(&str, &str)]) -> io::Result<()> {
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    let missing = programs
+        .iter()
+        .filter(|(name, _)| std::env::split_paths(&path).all(|folder| !folder.join(name).is_file()));
+    let (names, packages): (Vec<&str>, Vec<&str>) = missing.copied().unzip();
+    if names.is_empty() {
+        return Ok(());
+    }
+    Err(io::Error::other(format!(
+        "the host lacks `{}`; run `apt-get install {}`",
+        names.join("`, `"),
+        packages.join(" ")
+    )))
+}

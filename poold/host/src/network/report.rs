@@ -7,7 +7,7 @@
 //! ```
 
 use super::firewall::Findings;
-use super::link::{Link, LinkOwner};
+use super::link::{Link, LinkOwner, Transit};
 use super::plan::DesiredNetworks;
 use pool_state::{
     limits::{HOST_SUBNETS_MAX, TEXT_BYTES_MAX},
@@ -59,7 +59,7 @@ pub fn current_status(
         gateways: gateways.into_iter().take(HOST_SUBNETS_MAX).collect(),
         dns: dns.into_iter().take(HOST_SUBNETS_MAX).collect(),
         // Chain the `Missing` faults last, so that they override a `Degraded` fault of the same network.
-        unready: degraded.chain(missing).collect(),
+        unready: degraded.chain(missing).map(|(id, unready)| (Transit::network_of(id), unready)).collect(),
         mtus: mtus(wanted, links),
     }
 }
@@ -68,7 +68,7 @@ pub fn current_status(
 pub fn mtus(wanted: &DesiredNetworks, links: &[Link]) -> BTreeMap<NetworkId, u32> {
     let mtus = wanted.carriers().filter_map(|(network, bridge, uplink)| {
         let bridge = links.iter().find(|link| link.name == bridge && link.is_bridge)?;
-        let ports = || links.iter().filter(|link| link.master == Some(bridge.index) && !link.is_tap);
+        let ports = || links.iter().filter(|link| link.master == Some(bridge.index) && !link.is_endpoint());
         let mut mtu = ports().map(|port| port.mtu).fold(bridge.mtu, u32::min);
         if wanted.nat.networks.contains_key(&network) {
             let uplinks = links.iter().filter(|link| link.has_ipv4_gateway());
@@ -77,7 +77,7 @@ pub fn mtus(wanted: &DesiredNetworks, links: &[Link]) -> BTreeMap<NetworkId, u32
         // Omit a VLAN network until its bridge has a port, because the bridge takes its MTU from that port.
         (uplink.is_none() || ports().next().is_some()).then_some((network, mtu))
     });
-    mtus.collect()
+    mtus.filter(|(id, _)| Transit::network_of(*id) == *id).collect()
 }
 
 /// Returns why the VMs on a bridge may have no connectivity. A bridge with only taps is host-local by intent, and not
@@ -92,7 +92,7 @@ fn why_degraded(links: &[Link], bridge: &str, uplink: Option<&str>) -> Option<St
     if !bridge.is_up {
         return Some(format!("{0} is down; run `ip link set {0} up`", bridge.name));
     }
-    let ports = || links.iter().filter(|link| link.master == Some(bridge.index) && !link.is_tap);
+    let ports = || links.iter().filter(|link| link.master == Some(bridge.index) && !link.is_endpoint());
     let first = ports().next().filter(|_| !ports().any(|port| port.has_carrier))?;
     Some(cable(&first.name))
 }

@@ -231,6 +231,15 @@ impl Machine {
         self.call("CommitProposed", STATUS_TIMEOUT, client.commit_proposed(request)).await
     }
 
+    /// Replaces the options and firewall rules of the NICs.
+    pub(crate) async fn set_network_policy(
+        &self,
+        policy: v1::NetworkPolicy,
+    ) -> Result<MachineStatus, MachineError> {
+        let mut client = self.client.clone();
+        self.call("SetNetworkPolicy", STATUS_TIMEOUT, client.set_network_policy(policy)).await
+    }
+
     /// Lets a migration's target offer to take the guest over.
     pub async fn offer_handover(
         &self,
@@ -383,9 +392,12 @@ impl Machine {
     pub async fn snapshot_disks(
         &self,
         request: v1::SnapshotDisksRequest,
+        is_windows: bool,
     ) -> Result<v1::SnapshotDisksResponse, MachineError> {
         let mut client = self.client.clone();
-        self.call("SnapshotDisks", SNAPSHOT_TIMEOUT, client.snapshot_disks(request)).await
+        let timeout =
+            SNAPSHOT_TIMEOUT + if is_windows { proto::pc::WINDOWS_FREEZE_TIMEOUT } else { Duration::ZERO };
+        self.call("SnapshotDisks", timeout, client.snapshot_disks(request)).await
     }
 
     /// Reads serial console output from byte `offset`.

@@ -37,6 +37,7 @@ mod monitor;
 mod owners;
 mod process;
 pub mod qemu_ability;
+mod reboots;
 mod scope;
 pub mod status;
 #[cfg(test)]
@@ -197,6 +198,7 @@ struct Table {
     program: Option<PathBuf>,
     /// Whether this machine is shutting down. No process starts then, and stops are attributed to the shutdown.
     goes_down: bool,
+    reboots: reboots::Reboots,
 }
 
 struct Shared {
@@ -459,7 +461,8 @@ impl Supervisor {
 
     /// Records a process status that arrived in a reply or stream, without waiting for the next poll. A status older
     /// than the stored one is ignored.
-    pub fn record(&self, key: ProcessKey, status: MachineStatus) {
+    pub fn record(&self, key: ProcessKey, mut status: MachineStatus) {
+        let reboot_state = std::mem::take(&mut status.reboot_state);
         let status = ProcessStatus::from(status);
         let news = {
             let mut table = self.table();
@@ -474,8 +477,12 @@ impl Supervisor {
                 tracing::warn!(process = %key, cause = status.error, "a guest has crashed");
             }
             let news = !entry.responsive || entry.status.as_ref() != Some(&status);
+            let has_rebooted = status.guest_exit == GuestExit::Reboot && was != Some(GuestExit::Reboot);
             entry.status = Some(status);
             entry.responsive = true;
+            if has_rebooted {
+                table.reboots.record(key, reboot_state);
+            }
             news
         };
         if news {

@@ -74,9 +74,14 @@ impl Probed {
         let (libtpms, path) = library.ok().flatten().map(|it| (it.version, it.path)).unzip();
         files.extend(path.flatten().map(stamped));
         let support = match qemu {
-            Ok(Qemu { version, machine_types, spice }) => {
-                QemuSupport { version, machine_types, spice, libtpms, problem: String::new() }
-            }
+            Ok(Qemu { version, machine_types, deprecated_types, spice }) => QemuSupport {
+                version,
+                machine_types,
+                deprecated_types,
+                spice,
+                libtpms,
+                problem: String::new(),
+            },
             Err(error) => unusable(error.to_string()),
         };
         Self { programs, files, retry_at, support }

@@ -68,9 +68,19 @@ pub struct Meter {
     /// Directory of the time series files.
     folder: PathBuf,
     time_off: Duration,
+    filters: Arc<Mutex<FilterStats>>,
 }
 
+/// The counters of each NIC, by VM and MAC address.
+pub type FilterStats = BTreeMap<VmId, std::collections::HashMap<String, proto::v1::NicFilterStats>>;
+
 impl Meter {
+    /// Returns the latest sample of the frames that NICs have dropped.
+    #[must_use]
+    pub fn filters(&self) -> FilterStats {
+        self.filters.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
     /// Creates a meter that has no samples yet.
     #[must_use]
     pub fn new(supervisor: Supervisor, data_dir: &Path) -> Self {
@@ -79,7 +89,7 @@ impl Meter {
         let newest = files.filter_map(|file| file.metadata().ok()?.modified().ok()).max();
         let time_off =
             newest.and_then(|at| at.elapsed().ok()).unwrap_or_default().saturating_sub(INTERVAL / 2);
-        Self { supervisor, last: Arc::default(), folder, time_off }
+        Self { supervisor, last: Arc::default(), filters: Arc::default(), folder, time_off }
     }
 
     /// Returns about how long no daemon ran before this one, judged by the last stored sample.
@@ -155,6 +165,10 @@ impl Meter {
     /// Reads the counters of each running or paused VM. An incoming migration is still counted by its source host.
     async fn sample_vms(&self) -> BTreeMap<ProcessKey, Counters> {
         let processes = self.supervisor.processes().into_iter();
+        self.filters
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .retain(|vm, _| processes.as_slice().iter().any(|it| it.key.subject.vm() == Some(*vm)));
         let runs = processes.filter(|process| {
             let state = process.status.as_ref().map(|status| status.state);
             process.key.subject.vm().is_some()
@@ -163,7 +177,12 @@ impl Meter {
         let asked = runs.filter_map(|process| {
             let machine = self.supervisor.machine(process.key)?;
             Some(async move {
-                let mut sums = Counters::of_machine(&machine.stats().await.ok()?);
+                let stats = machine.stats().await.ok()?;
+                let mut sums = Counters::of_machine(&stats);
+                self.filters
+                    .lock()
+                    .unwrap_or_else(PoisonError::into_inner)
+                    .insert(process.key.subject.vm()?, stats.filters);
                 for traffic in traffic_of(process.key) {
                     sums.received_bytes += traffic.received_bytes;
                     sums.sent_bytes += traffic.sent_bytes;

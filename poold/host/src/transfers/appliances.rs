@@ -9,8 +9,10 @@
 
 use crate::images::firmware;
 use crate::transfers::exports::VolumeTransfers;
-use crate::transfers::imports::header_of;
+use crate::transfers::imports::{header_of, misplaced_part, next_message};
 use crate::transfers::machine_choice::{Choice, flags};
+use crate::transfers::passes::import_record;
+use crate::transfers::writer::Writers;
 use futures::Stream;
 use pool_state::{
     Command, Outcome, PoolState,
@@ -21,13 +23,16 @@ use poold_core::scope;
 use poold_core::{
     auth::Principal,
     clock::pool_ms,
-    convert::spec,
+    convert::{metadata, spec},
     status::{found, unexpected},
     transfer_sessions::TransferGuard,
 };
 use proto::{
-    ByteCount, TaskId, VmId, VolumeId,
-    v1::{BootInspection, ImportVolumeHeader, ImportVolumePart, NewDisk, NewVm, NewVms, RequestMeta},
+    ByteCount, Feature, TaskId, VmId, VolumeId,
+    v1::{
+        BootInspection, ImportVolumeHeader, ImportVolumePart, NewDisk, NewVm, NewVms, RequestMeta,
+        import_volume_part::Part,
+    },
 };
 use std::sync::Arc;
 use tonic::{Status, Streaming};
@@ -125,8 +130,8 @@ fn dry_run(state: &PoolState, named: &NewVms, replicas: Option<u32>) -> Result<V
         draft = next;
         Ok::<Outcome, Status>(outcome)
     };
-    for NewVm { vm, disks, .. } in &named.vms {
-        let request = vm.clone().unwrap_or_default();
+    for new in &named.vms {
+        let request = new.vm.clone().unwrap_or_default();
         if !request.new_disk_bytes.is_empty() {
             return Err(Status::invalid_argument(
                 "an import creates no empty disks; add them to the VM afterwards",
@@ -135,13 +140,18 @@ fn dry_run(state: &PoolState, named: &NewVms, replicas: Option<u32>) -> Result<V
         let create =
             CreateVm { name: request.name.clone(), spec: spec::from_create_request(state, &request)? };
         let mut whole = create.clone();
-        for (position, NewDisk { name, size_bytes }) in disks.iter().enumerate() {
+        let mut volumes = Vec::new();
+        for NewDisk { name, size_bytes, is_firmware, .. } in &new.disks {
             let (name, size) = (name.clone(), ByteCount(*size_bytes));
             let outcome = rehearse(VolumeCommand::CreateVolume { name, size, replicas }.into())?;
             let Outcome::Volume(volume) = outcome else { return Err(unexpected(outcome)) };
-            whole.spec.disks.insert(position, volume.into());
+            match is_firmware {
+                true => found(state.check_feature(Feature::WarmImports))?,
+                false => whole.spec.disks.insert(volumes.len().min(whole.spec.disks.len()), volume.into()),
+            }
+            volumes.push(volume);
         }
-        let outcome = rehearse(VmCommand::ImportVm { vm: Box::new(whole), disks: Vec::new() }.into())?;
+        let outcome = rehearse(creation(whole, new, &volumes, Vec::new())?)?;
         let Outcome::Vm(vm) = outcome else { return Err(unexpected(outcome)) };
         vms.push(vm);
         creates.push(create);
@@ -150,6 +160,35 @@ fn dry_run(state: &PoolState, named: &NewVms, replicas: Option<u32>) -> Result<V
         rehearse(group)?;
     }
     Ok(creates)
+}
+
+/// Returns the command that creates a VM. `volumes` are those of its new disks.
+fn creation(
+    mut create: CreateVm,
+    new: &NewVm,
+    volumes: &[VolumeId],
+    disks: Vec<ImportedDisk>,
+) -> Result<Command, Status> {
+    for (disk, volume) in
+        new.disks.iter().zip(volumes).filter(|(it, _)| it.is_firmware || !it.model.is_empty())
+    {
+        let invalid = |problem: &dyn std::fmt::Display| {
+            Status::invalid_argument(format!("disk {}: {problem}", disk.name))
+        };
+        let pc = create.spec.pc.as_mut().ok_or_else(|| invalid(&"its settings need the q35 machine"))?;
+        if disk.is_firmware {
+            pc.firmware_volume = Some(*volume);
+        } else {
+            pc.disk_models.insert(*volume, disk.model.parse().map_err(|error| invalid(&error))?);
+        }
+    }
+    let vm = Box::new(create);
+    let command = match new.warm_import.clone() {
+        Some(import) => VmCommand::BeginWarmImport { vm, disks, import: import_record(import)? },
+        None => VmCommand::ImportVm { vm, disks },
+    };
+    Ok(Command::from(command)
+        .with_metadata(metadata::requested(new.vm.as_ref().and_then(|it| it.metadata.clone()))))
 }
 
 /// Returns the command that creates the VMs' start order group, if one was requested.
@@ -211,8 +250,9 @@ impl Import<'_> {
         creates: Vec<CreateVm>,
         mut parts: impl Stream<Item = Result<ImportVolumePart, Status>> + Send + Unpin,
     ) -> Result<ImportedVms, Status> {
-        let mut boots = Vec::new();
-        for vm in &named.vms {
+        let mut boots =
+            if named.interleaved { self.fill_together(&named, &mut parts).await? } else { Vec::new() };
+        for vm in named.vms.iter().skip(boots.len()) {
             let mut first = None;
             for (position, disk) in vm.disks.iter().enumerate() {
                 let boot = self.fill(disk, &mut parts).await?;
@@ -227,7 +267,7 @@ impl Import<'_> {
         let mut vms = Vec::new();
         for ((mut create, new), boot) in creates.into_iter().zip(&named.vms).zip(boots) {
             let notes = self.choose_machine(&mut create, new, &boot.clone().unwrap_or_default()).await?;
-            vms.push(ImportedVm { vm: self.make(create, new.disks.len()).await?, boot, notes });
+            vms.push(ImportedVm { vm: self.make(create, new).await?, boot, notes });
         }
         if let Some(group) = group_of(&named, vms.iter().map(|made| made.vm).collect()) {
             self.change(group).await?;
@@ -277,6 +317,42 @@ impl Import<'_> {
         disk: &NewDisk,
         parts: impl Stream<Item = Result<ImportVolumePart, Status>> + Send + Unpin,
     ) -> Result<Option<BootInspection>, Status> {
+        let ImportedDisk { volume, key } = self.create_volume(disk).await?;
+        let progress = self.copies.context.progress.begin(TaskId(volume.0), disk.size_bytes);
+        self.copies.fill((volume, key), parts, (progress, None), "").await
+    }
+
+    /// Fills all disks from interleaved pieces, and returns the inspection of each VM's first disk.
+    async fn fill_together(
+        &mut self,
+        named: &NewVms,
+        mut parts: impl Stream<Item = Result<ImportVolumePart, Status>> + Send + Unpin,
+    ) -> Result<Vec<Option<BootInspection>>, Status> {
+        let (mut writers, mut firsts, mut boots) = (Writers::default(), Vec::new(), Vec::new());
+        for vm in &named.vms {
+            firsts.push((!vm.disks.is_empty()).then_some(self.pending.len()));
+            for disk in &vm.disks {
+                let disk = self.create_volume(disk).await?;
+                writers.add(self.copies, disk, TaskId(disk.volume.0)).await?;
+            }
+        }
+        loop {
+            match next_message(&mut parts).await?.part {
+                Some(Part::Piece(piece)) => writers.write(piece).await?,
+                Some(Part::End(_)) => break writers.flush().await?,
+                Some(Part::Header(_)) | None => return Err(misplaced_part()),
+            }
+        }
+        for first in firsts {
+            boots.push(match first {
+                Some(disk) => writers.get(disk)?.machine.volume_inspect("").await.ok(),
+                None => None,
+            });
+        }
+        Ok(boots)
+    }
+
+    async fn create_volume(&mut self, disk: &NewDisk) -> Result<ImportedDisk, Status> {
         let context = &self.copies.context;
         let (transfer_session, name) = (context.transfer_sessions.begin(), disk.name.clone());
         let (size, replicas, host, key) =
@@ -285,20 +361,22 @@ impl Import<'_> {
         let (outcome, _) = self.change(import.into()).await?;
         let Outcome::Volume(volume) = outcome else { return Err(unexpected(outcome)) };
         self.pending.push(PendingDisk { name: disk.name.clone(), volume, transfer_session });
-        let progress = self.copies.context.progress.begin(TaskId(volume.0), disk.size_bytes);
-        self.copies.fill((volume, key), parts, progress, "").await
+        Ok(ImportedDisk { volume, key })
     }
 
-    /// Creates an imported VM and attaches the first `disks` of the pending imported disks to it.
-    async fn make(&mut self, create: CreateVm, disks: usize) -> Result<VmId, Status> {
+    /// Creates an imported VM and attaches its pending disks.
+    async fn make(&mut self, create: CreateVm, new: &NewVm) -> Result<VmId, Status> {
+        let disks = new.disks.len();
+        let volumes: Vec<_> = self.pending.iter().take(disks).map(|disk| disk.volume).collect();
         let own = self.pending.iter().take(disks);
         let own =
             own.map(|disk| ImportedDisk { volume: disk.volume, key: disk.transfer_session.key() }).collect();
-        let command = VmCommand::ImportVm { vm: Box::new(create), disks: own };
-        let (outcome, state) = self.change(command.into()).await?;
+        let (outcome, state) = self.change(creation(create, new, &volumes, own)?).await?;
         let Outcome::Vm(vm) = outcome else { return Err(unexpected(outcome)) };
         let firmware = state.vms.get(&vm).and_then(|vm| state.volumes.get(&vm.firmware_volume?));
-        let firmware = firmware.filter(|volume| volume.created_with == Some(vm)).map(|volume| volume.id);
+        let firmware = firmware
+            .filter(|volume| volume.created_with == Some(vm) && !volumes.contains(&volume.id))
+            .map(|volume| volume.id);
         let disks = self.pending.drain(..disks).map(|disk| disk.volume).chain(firmware).collect();
         self.created.push(CreatedVm { vm, disks });
         Ok(vm)

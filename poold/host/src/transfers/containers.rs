@@ -79,12 +79,18 @@ impl ContainerImages<'_> {
         };
         let name = folder.path.file_name().unwrap_or_default();
         let mut download = self.downloads().download(&self.0.context, object.clone(), name, subject)?;
-        let remedy = "check the image's name and its registry; `poolctl registry add` allows a registry and stores its password";
+        let remedy = "check the image's name and its registry; `poolctl registry add` allows a registry and stores its password, and `poolctl registry share` lets a limited role use it";
         match outcome(&mut download, report).await {
             Some(Event::Whole { checksum, .. }) => Ok(Some(checksum)),
             Some(Event::Unchanged) => Ok(None),
             other => {
-                Err(detailed(Code::FailedPrecondition, "IMAGE_NOT_FETCHED", &object, remedy, &problem(other)))
+                let problem = problem(other);
+                let remedy = if problem.contains("rate limit") {
+                    "wait, or add a login with `poolctl registry add`"
+                } else {
+                    remedy
+                };
+                Err(detailed(Code::FailedPrecondition, "IMAGE_NOT_FETCHED", &object, remedy, &problem))
             }
         }
     }

@@ -316,12 +316,13 @@ impl Download {
                 let part = match read_piece(&mut disk) {
                     Ok(piece) if piece.data.is_empty() => {
                         disks -= 1;
-                        Ok(Part::End(VolumeEnd {}))
+                        Ok(Part::End(VolumeEnd::default()))
                     }
                     Ok(piece) => Ok(Part::Piece(VolumePiece {
                         offset: piece.offset,
                         data: piece.data,
                         damaged: false,
+                        ..Default::default()
                     })),
                     Err(error) => Err(download.why(&error)),
                 };

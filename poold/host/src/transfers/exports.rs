@@ -359,7 +359,7 @@ fn is_transient(status: &Status) -> bool {
 }
 
 fn end_part() -> ExportVolumePart {
-    ExportVolumePart { part: Some(export_volume_part::Part::End(VolumeEnd {})) }
+    ExportVolumePart { part: Some(export_volume_part::Part::End(VolumeEnd::default())) }
 }
 
 /// Runs a volume process's streaming `write` call concurrently with `forward`, which feeds it chunks. If the write ends
@@ -378,7 +378,7 @@ pub(crate) async fn forward_and_write<T>(
 
 /// Returns the offset just past the end of a chunk.
 pub(super) fn end_of(piece: &VolumePiece) -> u64 {
-    piece.offset.saturating_add(piece.data.len() as u64)
+    piece.offset.saturating_add(piece.zero_bytes.max(piece.data.len() as u64))
 }
 
 /// Sends the header and all chunks, but not the end marker.

@@ -3,6 +3,7 @@
 use crate::transfers::boot_check::check_boots;
 use crate::transfers::downloads::Download;
 use crate::transfers::exports::{CHUNK_QUEUE_LEN, VolumeTransfers, end_of, forward_and_write};
+use crate::transfers::growth::Growth;
 use crate::transfers::machine_choice::Choice;
 use futures::{Stream, StreamExt as _};
 use pool_state::{
@@ -19,7 +20,7 @@ use poold_core::{
     status::{found, unexpected},
 };
 use proto::{
-    ByteCount, TaskId, VolumeId,
+    ByteCount, Feature, TaskId, VolumeId,
     v1::{self, BootInspection, ImportVolumeHeader, ImportVolumePart, VolumeEnd, import_volume_part::Part},
 };
 use std::sync::Arc;
@@ -96,7 +97,10 @@ impl VolumeTransfers {
         parts: impl Stream<Item = Result<ImportVolumePart, Status>> + Send + Unpin,
         template: Option<NewTemplate>,
     ) -> Result<Imported, Status> {
-        let ImportVolumeHeader { meta, name, size_bytes, replicas, template: named, vms: _ } = header;
+        let ImportVolumeHeader { meta, name, size_bytes, replicas, template: named, vms: _, grows } = header;
+        if grows {
+            found(self.context.read().await?.check_feature(Feature::WarmImports))?;
+        }
         let transfer_session = self.context.transfer_sessions.begin();
         let name = template
             .as_ref()
@@ -113,7 +117,8 @@ impl VolumeTransfers {
         let object = format!("volume {}", found(state.volume(volume))?.name);
         let progress = self.context.progress.begin(TaskId(volume.0), size_bytes);
         let cmdline = template.as_ref().map_or("", |template| template.spec.cmdline.as_str());
-        let filled = self.fill((volume, transfer_session.key()), parts, progress, cmdline).await;
+        let growth = grows.then(|| Growth::new(self, (volume, transfer_session.key()), size_bytes));
+        let filled = self.fill((volume, transfer_session.key()), parts, (progress, growth), cmdline).await;
         let mut result = filled.as_ref().map(drop).map_err(Clone::clone);
         if let (Ok(boot), Some(template)) = (&filled, template) {
             let named = named.map(|named| named.spec.unwrap_or_default());
@@ -160,37 +165,32 @@ impl VolumeTransfers {
         &self,
         (volume, key): (VolumeId, TransferKey),
         mut parts: impl Stream<Item = Result<ImportVolumePart, Status>> + Send + Unpin,
-        progress: Progress,
+        (progress, mut growth): (Progress, Option<Growth<'_>>),
         cmdline: &str,
     ) -> Result<Option<BootInspection>, Status> {
         let machine = self.wait_until_open(volume, key, Some(TaskId(volume.0))).await?;
         let (pieces, queue) = mpsc::channel(CHUNK_QUEUE_LEN);
-        let gone = || Status::aborted("the client broke the import off");
+        let machine = &machine;
         let forward = async move {
             loop {
-                let part = parts.next().await.transpose().map_err(|status| match status.code() {
-                    // Keep the status of a stream error that has a specific cause: an oversized message, an incomplete
-                    // image or revoked access. Report any other error as an import that the client aborted.
-                    Code::OutOfRange
-                    | Code::FailedPrecondition
-                    | Code::Unauthenticated
-                    | Code::PermissionDenied => status,
-                    _ => gone(),
-                })?;
-                match part.and_then(|part| part.part) {
+                match next_message(&mut parts).await?.part {
                     Some(Part::Piece(piece)) => {
-                        progress.reached(end_of(&piece));
+                        match &mut growth {
+                            Some(growth) => growth.reach(end_of(&piece), machine).await?,
+                            None => progress.reached(end_of(&piece)),
+                        }
                         if pieces.send(piece).await.is_err() {
                             // The volume's process has stopped accepting data. End the forwarding without an error,
                             // since the `volume_write` call reports the cause.
                             return Ok(());
                         }
                     }
-                    Some(Part::End(VolumeEnd {})) => return Ok(()),
-                    Some(Part::Header(_)) => {
-                        return Err(Status::invalid_argument("an import must have exactly one header"));
+                    Some(Part::End(VolumeEnd { size_bytes })) => {
+                        let size_bytes = size_bytes.unwrap_or(0);
+                        let Some(growth) = &mut growth else { return Ok(()) };
+                        return growth.resize(size_bytes).await;
                     }
-                    None => return Err(gone()),
+                    Some(Part::Header(_)) | None => return Err(misplaced_part()),
                 }
             }
         };
@@ -201,6 +201,24 @@ impl VolumeTransfers {
             .inspect_err(|error| tracing::warn!(%volume, %error, "can't inspect whether the volume boots"))
             .ok())
     }
+}
+
+/// Returns the next message of an import, whose stream must not end yet.
+pub(super) async fn next_message<T>(
+    messages: &mut (impl Stream<Item = Result<T, Status>> + Unpin),
+) -> Result<T, Status> {
+    // These codes stand for an oversized message, an incomplete image and revoked access.
+    let specific =
+        [Code::OutOfRange, Code::FailedPrecondition, Code::Unauthenticated, Code::PermissionDenied];
+    match messages.next().await {
+        Some(Ok(message)) => Ok(message),
+        Some(Err(status)) if specific.contains(&status.code()) => Err(status),
+        Some(Err(_)) | None => Err(Status::aborted("the client broke the import off")),
+    }
+}
+
+pub(super) fn misplaced_part() -> Status {
+    Status::invalid_argument("an import must have exactly one header")
 }
 
 /// Reads the header, which must be the first message of an import.

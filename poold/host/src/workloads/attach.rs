@@ -102,6 +102,11 @@ fn pc_config(vm: &Vm, epoch: Epoch, files: &ImageFiles) -> Option<v1::PcConfig> 
         timezone: pc.timezone.clone(),
         efi_loader: pc.efi_loader.clone(),
         disk_profile: pc.disk_profile.to_string(),
+        cpu_model: pc.cpu_model.to_string(),
+        serial_number: pc.serial_number.clone(),
+        reboot_state: String::new(),
+        update_keys: pc.update_keys,
+        nic_names: pc.nic_names.clone(),
         wait_for_viewer: vm.viewer_epoch == Some(epoch),
     })
 }
@@ -189,10 +194,15 @@ fn seed(state: &PoolState, vm: &Vm, seed: &GuestSeed) -> v1::MachineSeed {
 fn nic_config(state: &PoolState, vm: &Vm, nic: &NicSpec, defaults: &HostDefaults) -> v1::NicConfig {
     let mut config = v1::NicConfig {
         mac: nic.mac.map(|mac| mac.0.to_vec()).unwrap_or_default(),
+        policy: state.has_policy(vm).then(|| super::network_policy::of_nic(state, vm, nic)),
         ..v1::NicConfig::default()
     };
     if vm.machine_version >= MachineVersion::CONSISTENT_CPU {
-        let here = defaults.mtus.get(&nic.network).copied();
+        let here = defaults
+            .mtus
+            .get(&nic.network)
+            .copied()
+            .filter(|_| !state.private_networks.contains(&nic.network));
         config.mtu = state.network_mtu(nic.network).into_iter().chain(here).min().unwrap_or(0);
     }
     // The NIC's network always exists, since a network can't be deleted while a NIC uses it.
@@ -210,6 +220,13 @@ fn nic_config(state: &PoolState, vm: &Vm, nic: &NicSpec, defaults: &HostDefaults
         let dns = if is_nat && addressing.dns.is_empty() { &defaults.dns } else { &addressing.dns };
         config.dns = dns.iter().map(ToString::to_string).collect();
         config.host_name.clone_from(vm.running_spec().hostname.as_ref().unwrap_or(&vm.name));
+    }
+    if let Some((network, private)) = network.zip(state.private_networks.get(&nic.network)) {
+        (config.dns, config.domain) = (vec![config.gateway.clone()], network.domain());
+        config.ipv6 = private.ipv6_prefix.map(|prefix| prefix.to_string()).unwrap_or_default();
+        if private.exit == pool_state::state::Exit::None {
+            config.gateway.clear();
+        }
     }
     config
 }

@@ -43,7 +43,9 @@ pub(super) fn complete(state: &PoolState, vm: &Vm, files: &ImageFiles, config: &
 fn without_disks(state: &PoolState, vm: &Vm, container: &ContainerSpec) -> Settings {
     let spec = vm.running_spec();
     let content = |text: &SeedText| Content(text.bytes().to_vec());
-    let secret = |name: &String| Some((name.clone(), content(&state.secrets.get(name)?.content)));
+    let secret = |name: &String| {
+        Some((container.secret_file(name).clone(), content(&state.secrets.get(name)?.content)))
+    };
     let file = |file: &spec::ContainerFile| File {
         path: file.path.clone(),
         content: file.content.and_then(|hash| state.seed_texts.get(&hash)).map(content).unwrap_or_default(),
@@ -62,6 +64,8 @@ fn without_disks(state: &PoolState, vm: &Vm, container: &ContainerSpec) -> Setti
         secrets: container.secrets.iter().filter_map(secret).collect(),
         files: container.files.iter().map(file).collect(),
         nics: spec.plugged_nics().filter_map(|(_, nic)| nic.mac).collect(),
+        manual_nics: spec.nics.iter().filter(|nic| nic.options.manual_ip).filter_map(|nic| nic.mac).collect(),
+        hosts: state.container_hosts(vm),
         stop_timeout_ms: timeout_ms.map(|ms| ms - UNMOUNT_MS.min(ms / 2)),
         login: spec.seed.as_deref().cloned().map(login).unwrap_or_default(),
         ..Settings::default()

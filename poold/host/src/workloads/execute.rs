@@ -20,6 +20,7 @@ use crate::{
         Supervisor, kept_budget, qemu_ability::QemuPrograms, raise_oom_score,
     },
 };
+use pool_state::state::StartCause;
 use pool_state::{
     Command, PoolState,
     features::Feature,
@@ -276,6 +277,11 @@ impl Executor {
             machine_config(&self.context, state, workload, key.epoch, &files, &self.networks.defaults());
         if let Some(vm) = workload.vm() {
             container::complete(state, vm, &files, &mut config);
+            let kept =
+                self.supervisor.take_reboot_state(key).filter(|_| vm.start_cause == StartCause::Restart);
+            if let Some(pc) = &mut config.pc {
+                pc.reboot_state = kept.unwrap_or_default();
+            }
         }
         let is_container = config.container.is_some();
         self.record_status(key, machine.configure(config).await)?;

@@ -28,6 +28,7 @@ mod execute;
 mod files;
 mod follow;
 mod migrations;
+mod network_policy;
 mod observe;
 mod offers;
 mod schedule;
@@ -66,6 +67,7 @@ pub async fn run(executor: Arc<Executor>) {
         return;
     }
     tokio::spawn(executor.clone().offer_handovers());
+    tokio::spawn(network_policy::run(context.clone(), executor.supervisor().clone()));
     let mut states = context.consensus.watch();
     let mut processes = executor.supervisor().changed();
     let schedule = Arc::new(Mutex::new(Schedule::default()));
@@ -97,7 +99,10 @@ fn pass(
 ) -> Option<Instant> {
     executor.trim_memory_cache(state);
     let (me, now_ms) = (executor.context().host, pool_ms());
-    let observed = executor.observe();
+    let mut observed = executor.observe();
+    if !state.has_feature(proto::Feature::ContainerApplications) {
+        observed.iter_mut().flat_map(|it| &mut it.container).for_each(|it| it.used_percent.clear());
+    }
     let mut actions = reconcile(state, me, now_ms, &observed);
     actions.extend(reconcile_transfer_sessions(state, me, &executor.context().transfer_sessions.keys()));
     actions.extend(reconcile_work(state, me));

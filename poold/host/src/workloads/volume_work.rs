@@ -147,7 +147,9 @@ impl Executor {
         id: VmSnapshotId,
     ) -> Result<(), ActionError> {
         let snapshot = state.vm_snapshot(id)?;
-        let epoch = state.vm(snapshot.vm)?.epoch;
+        let vm = state.vm(snapshot.vm)?;
+        let (epoch, is_windows) =
+            (vm.epoch, vm.running_spec().pc.as_ref().is_some_and(|pc| pc.os == proto::pc::GuestOs::Windows));
         let disk = |disk: &VmSnapshotDisk| {
             let snapshot_id = disk.snapshot?.0;
             Some(DiskSnapshot { volume_id: disk.volume.0, snapshot_id, at: None })
@@ -157,7 +159,7 @@ impl Executor {
             freeze: snapshot.guest == GuestFiles::ToFreeze,
         };
         let none = |problem: String| SnapshotDisksResponse { refused: problem, ..Default::default() };
-        let answer = match self.machine(key)?.snapshot_disks(request).await {
+        let answer = match self.machine(key)?.snapshot_disks(request, is_windows).await {
             Err(error @ MachineError::TooOld { .. }) => none(error.to_string()),
             answer => answer?,
         };

@@ -11,6 +11,7 @@
 mod backups;
 mod channels;
 mod damage;
+mod guests;
 mod hosts;
 pub mod outage;
 mod page;
@@ -121,6 +122,7 @@ pub fn conditions(state: &PoolState, view: &AlertView) -> Vec<Condition> {
         )
     }));
     found.extend(of_disks(state));
+    found.extend(guests::conditions(state));
     found.extend(of_migrations(state, view.now_ms));
     found.extend(damage::conditions(state, view));
     found.extend(backups::conditions(state, view.now_ms));

@@ -50,7 +50,7 @@ const fn rule(
 use Severity::{Critical, Warning};
 
 /// All alert rules, in the order of the [`AlertKind`] variants.
-pub const RULES: [Rule; 32] = [
+pub const RULES: [Rule; 36] = [
     rule(
         AlertKind::NoQuorum,
         "no-quorum",
@@ -274,6 +274,34 @@ pub const RULES: [Rule; 32] = [
         (Warning, 300),
         "the pool has zones, but the loss of one would cost it its quorum, or stop the writes to a volume",
         "`poolctl ha plan --fail-zone ZONE` lists the VMs and volumes; add a witness, hosts or replicas",
+    ),
+    rule(
+        AlertKind::RouterDown,
+        "router-down",
+        (Critical, 30),
+        "The router of a private network does not run, or another machine has its address.",
+        "`poolctl net show` names the cause.",
+    ),
+    rule(
+        AlertKind::ContainerVolumeFull,
+        "container-volume-full",
+        (Warning, 60),
+        "A file system of a container is at least 90 % full.",
+        "Grow it with `poolctl volume resize`, which works while the container runs.",
+    ),
+    rule(
+        AlertKind::PolicyUnenforced,
+        "policy-unenforced",
+        (Critical, 0),
+        "A VM runs in a process of an older release, which ignores its firewall and NIC options.",
+        "Migrate the VM, or stop and start it.",
+    ),
+    rule(
+        AlertKind::MachineTypeDeprecated,
+        "machine-type-deprecated",
+        (Warning, 60),
+        "VMs have a machine type that the QEMU of a host has deprecated.",
+        "Before you upgrade QEMU again, run `poolctl vm set --machine-type` and reboot them; suspend BitLocker first.",
     ),
 ];
 

@@ -34,6 +34,10 @@ pub(super) fn record(before: &PoolState, index: u64, entry: &crate::Entry) -> Op
         principal: entry.principal.clone(),
         request_id: entry.request_id.as_deref().map_or("", client_id).to_owned(),
         action: action.to_owned(),
+        detail: match &entry.command {
+            Command::Vm(crate::command::VmCommand::ExecInContainer { command, .. }) => command.clone(),
+            _ => String::new(),
+        },
         object,
     })
 }

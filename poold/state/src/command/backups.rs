@@ -141,6 +141,9 @@ pub struct RestoredVm {
     /// A container's restored volumes that hold only zeros.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub empty_volumes: Vec<VolumeId>,
+    /// The rule sets that the VM named, for a pool that lacks them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub rule_sets: Vec<crate::state::RuleSet>,
 }
 
 /// The settings of a [`BackupPlan`](crate::state::BackupPlan). They hold no instant, so that a retry is the same command.

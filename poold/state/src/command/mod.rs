@@ -12,6 +12,7 @@ mod backups;
 mod clusters;
 mod containers;
 mod disks;
+mod firewall;
 mod govern;
 mod groups;
 mod hosts;
@@ -22,6 +23,7 @@ mod migrations;
 mod networks;
 mod notifications;
 mod pool;
+mod private_networks;
 mod templates;
 mod unclaimed;
 mod users;
@@ -35,6 +37,7 @@ pub use backups::{
 pub use clusters::ClusterCommand;
 pub use containers::{ContainerCommand, UpdateContainer};
 pub use disks::{DiskCommand, DiskServes};
+pub use firewall::{FirewallCommand, RuleSetChange};
 pub use govern::{Govern, NewCa, PoolChange};
 pub use groups::{ChangeGroup, CreateGroup, GroupCommand, SetGroup};
 pub use hosts::{HostCommand, HostFacts, JoinHost, RemoveMode, UpdateHost};
@@ -45,6 +48,7 @@ pub use migrations::{LastSequence, MigrationCommand};
 pub use networks::{CreateNetwork, NetworkCommand, NewGateway, NewRange, NewSubnet, SetNetwork};
 pub use notifications::NotificationCommand;
 pub use pool::{InitPool, PoolCommand};
+pub use private_networks::{AutomaticSubnet, NewExit, NewPrefix, PrivateChange, PrivateCommand};
 pub use templates::{TemplateCommand, UpdateStep, Updates};
 pub use unclaimed::{ChosenCopy, ChosenSnapshot, RecoverVolume, RestoreVolume, UnclaimedCommand};
 pub use users::{OidcLogin, Secret, UserCommand};
@@ -145,3 +149,15 @@ impl From<&Creation> for Command {
 }
 
 crate::declare_thread_safe!(Command);
+
+impl From<PrivateCommand> for Command {
+    fn from(command: PrivateCommand) -> Self {
+        NetworkCommand::Private(Box::new(command)).into()
+    }
+}
+
+impl From<FirewallCommand> for Command {
+    fn from(command: FirewallCommand) -> Self {
+        NetworkCommand::Firewall(Box::new(command)).into()
+    }
+}

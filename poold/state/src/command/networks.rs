@@ -1,5 +1,9 @@
 //! Commands for networks.
 
+use super::{
+    firewall::FirewallCommand,
+    private_networks::{AutomaticSubnet, PrivateChange, PrivateCommand},
+};
 use crate::{
     form::is_default,
     state::{HostNetwork, Ipv6Mode, Neighbour, NetworkAddressing, NetworkLink},
@@ -34,6 +38,14 @@ pub enum NetworkCommand {
         /// addresses.
         found: Vec<Neighbour>,
     },
+    /// Creates a private network. Without addressing, it gets a free subnet and the settings in `automatic`.
+    CreatePrivate { create: Box<CreateNetwork>, automatic: AutomaticSubnet, change: PrivateChange },
+    /// Changes a private network, or converts a NAT network.
+    SetPrivate { set: Box<SetNetwork>, change: PrivateChange },
+    /// Places a router, or records a report about private networks.
+    Private(Box<PrivateCommand>),
+    /// Changes a firewall rule set.
+    Firewall(Box<FirewallCommand>),
 }
 
 impl NetworkCommand {
@@ -45,7 +57,12 @@ impl NetworkCommand {
             Self::CreateNetwork(create) => create.addressing.as_ref().is_some_and(|it| it.open.is_some()),
             Self::SetNetwork(set) => set.open.is_some(),
             Self::HostNetwork { network, .. } => !network.mtus.is_empty(),
-            Self::DeleteNetwork { .. } | Self::AddressInUse { .. } => false,
+            Self::DeleteNetwork { .. }
+            | Self::CreatePrivate { .. }
+            | Self::SetPrivate { .. }
+            | Self::Private(_)
+            | Self::Firewall(_)
+            | Self::AddressInUse { .. } => false,
         }
     }
 }

@@ -1,5 +1,6 @@
 //! Commands for VMs.
 
+use crate::state::VmImport;
 use crate::{
     form::is_default,
     spec::{SeedChange, SeedText, UserKeys, VmSpec},
@@ -270,7 +271,21 @@ pub enum VmCommand {
     /// Deletes a stopped VM and the disks that were created with it. Returns `Outcome::Vm`.
     DeleteVmWithDisks { vm: VmId },
     /// Records in the audit log that a user runs a command or copies files in a container. Returns `Outcome::Vm`.
-    ExecInContainer { vm: VmId },
+    ExecInContainer {
+        vm: VmId,
+        #[serde(default, skip_serializing_if = "String::is_empty")]
+        command: String,
+    },
+    /// Like `ImportVm`, but leaves the VM in the state `importing`.
+    BeginWarmImport { vm: Box<CreateVm>, disks: Vec<ImportedDisk>, import: Box<VmImport> },
+    /// Begins the transfer session in which a pass of an import writes to one volume. Returns `Outcome::Task`.
+    OpenImportDisk { vm: VmId, disk: ImportedDisk, host: HostId },
+    /// Replaces an import's source and checkpoint, unless a session of the pass has ended. Returns `Outcome::Vm`.
+    RecordImport { vm: VmId, disks: Vec<ImportedDisk>, import: Box<VmImport> },
+    /// Ends the sessions of a complete pass, and with `is_last` the import. Returns `Outcome::Vm`.
+    EndImportPass { vm: VmId, disks: Vec<ImportedDisk>, is_last: bool },
+    /// Like `SnapshotVm` or `SnapshotVmWithMemory`, with a description.
+    SnapshotVmWithDescription { vm: VmId, name: String, freeze: bool, memory: bool, description: String },
 }
 
 /// The VM or snapshot that a new VM is cloned from.

@@ -206,6 +206,8 @@ pub enum VolumeCommand {
     UntrashVolume { volume: VolumeId, name: String },
     /// Deletes a volume that is in the trash.
     PurgeVolume { volume: VolumeId },
+    /// Sets the size of a volume whose import is in progress. Returns `Outcome::Volume`.
+    ResizeImport { volume: VolumeId, key: TransferKey, size: ByteCount },
 }
 
 /// The stores among which a replica's new place is chosen.

@@ -11,6 +11,7 @@ use crate::{
 use std::cmp::Reverse;
 use types::HostId;
 
+pub mod firewall;
 mod owners;
 mod placement;
 mod task;

@@ -27,7 +27,7 @@ use crate::{
     },
 };
 use crate::{
-    command::{ContainerCommand, NotificationCommand},
+    command::{ContainerCommand, FirewallCommand, NewExit, NewPrefix, NotificationCommand, PrivateCommand},
     state::{
         AbortProof, ChannelTransport, ContainerHealth, ContainerPhase, Handover, Impairment, MailSecurity,
         Unfenced, VolumeHandover, WebhookFormat,
@@ -144,6 +144,7 @@ fn is_key(key: &Format, registry: &Registry) -> bool {
 /// Returns the serialisation shapes of the types that both the pool state and log entries use.
 fn shared() -> Shapes {
     let mut shapes = Shapes::new();
+    add!(shapes, types::traffic::Direction, types::nic::Exemption, types::firewall::Peer);
     add!(
         shapes,
         AlertKind,
@@ -204,6 +205,7 @@ fn shared() -> Shapes {
         MemoryPages,
         pc::BootDevice,
         pc::DiskModel,
+        pc::CpuModel,
         pc::DiskProfile,
         pc::DisplayProtocol,
         pc::Firmware,
@@ -229,7 +231,7 @@ fn shared() -> Shapes {
 /// Returns all traced types of the serialised pool state.
 pub fn of_states() -> Shapes {
     let mut shapes = shared();
-    add!(shapes, PoolState);
+    add!(shapes, crate::state::Exit, PoolState);
     shapes
 }
 
@@ -238,6 +240,10 @@ pub fn of_entries() -> Shapes {
     let mut shapes = shared();
     add!(
         shapes,
+        FirewallCommand,
+        NewExit,
+        NewPrefix,
+        PrivateCommand,
         Command,
         MetadataCommand,
         Creation,

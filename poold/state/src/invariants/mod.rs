@@ -8,8 +8,8 @@ use crate::{
     },
     rejection::ObjectKind,
     state::{
-        DiskMaintenance, Group, GroupRule, Holder, HostMaintenance, MigrationPhase, Network, NetworkLink,
-        PoolState, SnapshotState, TaskKind, TemplateVersion, Vm, Volume,
+        DiskMaintenance, Group, GroupRule, Holder, HostMaintenance, MigrationPhase, Network, PoolState,
+        SnapshotState, TaskKind, TemplateVersion, Vm, Volume,
     },
 };
 use std::collections::{BTreeMap, BTreeSet, HashSet};
@@ -19,6 +19,7 @@ use types::{
 };
 
 mod backups;
+mod private_networks;
 mod step;
 
 pub use step::check_step;
@@ -147,6 +148,9 @@ pub enum Violation {
     /// A backup job, a repository or a held snapshot breaks a rule.
     #[error("{object} must {rule}")]
     BadBackup { object: String, rule: &'static str },
+    /// A network's router, exit or forwards break a rule.
+    #[error("{network} must {rule}")]
+    BadRouting { network: NetworkId, rule: &'static str },
 }
 
 /// Checks the invariants of a single state.
@@ -167,6 +171,7 @@ pub fn check(state: &PoolState) -> Result<(), Violation> {
     check_templates(state)?;
     check_bounds(state)?;
     backups::check(state)?;
+    private_networks::check(state)?;
     // Bring the index up to date, in a copy of the state, before comparing it with a rebuilt one: a freshly decoded
     // state has no index yet.
     let caught_up = {
@@ -290,7 +295,7 @@ fn check_names(state: &PoolState) -> Result<(), Violation> {
 }
 
 fn check_networks(state: &PoolState) -> Result<(), Violation> {
-    let links: Vec<_> = state.networks.values().filter(|network| network.link != NetworkLink::Nat).collect();
+    let links: Vec<_> = state.networks.values().filter(|network| network.link.is_lan()).collect();
     let is_second =
         |(at, network): &(usize, &&Network)| links[..*at].iter().any(|other| other.link == network.link);
     match links.iter().enumerate().find(is_second) {

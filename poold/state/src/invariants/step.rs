@@ -12,6 +12,7 @@ use types::Epoch;
 /// # Errors
 /// The first violation found.
 pub fn check_step(before: &PoolState, after: &PoolState) -> Result<(), Violation> {
+    super::private_networks::check_step(before, after)?;
     for old in before.vms.values() {
         let Some(new) = after.vms.get(&old.id) else { continue };
         check_epoch(old.id.to_string(), old.epoch, new.epoch)?;

@@ -58,6 +58,9 @@ pub fn plan(state: &PoolState, view: &LeaderView) -> Vec<Command> {
     draft.end_stalled_migrations();
     draft.begin_queued_migrations();
     draft.state.shutdown_steps().into_iter().for_each(|step| draft.propose(step.into()));
+    for network in state.private_networks.keys().copied().filter(|id| state.due_router_host(*id).is_some()) {
+        draft.propose(crate::command::PrivateCommand::PlaceRouter { network }.into());
+    }
     draft.recover_vms(&view.suspects);
     draft.restart_cut_off_owners();
     draft.advance_tasks();

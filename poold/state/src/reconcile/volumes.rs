@@ -106,7 +106,9 @@ pub fn reconcile_transfer_sessions(
         state.services_on(me).filter_map(|(volume, service)| Some((volume.id, service.transfer_session?)));
     let is_forgotten = |transfer_session: &TransferSession| match transfer_session.purpose {
         TransferPurpose::Copy { .. } => false,
-        TransferPurpose::Import | TransferPurpose::Export => !known.contains(&transfer_session.key),
+        TransferPurpose::Import | TransferPurpose::Export | TransferPurpose::Update => {
+            !known.contains(&transfer_session.key)
+        }
     };
     let end = |(volume, transfer_session): (_, TransferSession)| {
         let end = TransferEnd::Failed { problem: "the daemon that ran its task was restarted".to_owned() };

@@ -419,6 +419,7 @@ fn not_found_code(kind: ObjectKind) -> &'static str {
         ObjectKind::Network => "NETWORK_NOT_FOUND",
         ObjectKind::Cluster => "CLUSTER_NOT_FOUND",
         ObjectKind::Registry => "REGISTRY_NOT_FOUND",
+        ObjectKind::Firewall => "FIREWALL_NOT_FOUND",
         ObjectKind::Channel => "CHANNEL_NOT_FOUND",
         ObjectKind::Silence => "SILENCE_NOT_FOUND",
         ObjectKind::Disk => "DISK_NOT_FOUND",

@@ -113,6 +113,28 @@ pub enum NetworkRejection {
     /// The NAT network would exceed its limit on opened address ranges, which are exempt from blocking.
     #[error("{count} opened addresses and ranges are too many; the limit is {max}")]
     TooManyOpen { count: u64, max: u64 },
+    #[error("{problem}")]
+    BadOption { problem: String },
+    #[error("only an admin may set the NIC option {option}")]
+    NeedsAdmin { option: String },
+    #[error("address {address} is not available: {cause}")]
+    AddressUnavailable { address: String, cause: String },
+    #[error("the fixed address of vm {vm} would no longer fit the network")]
+    FixedAddress { vm: String },
+    #[error("port {port} is used by {user}")]
+    PortTaken { port: String, user: String },
+    #[error("network {network}: {problem}")]
+    BadPrivateSetting { network: String, problem: String },
+    #[error("network {network} is the exit of network {private}")]
+    IsExit { network: String, private: String },
+    #[error("host {host} runs the router of a private network")]
+    HostHasRouter { host: String },
+    #[error("rule set {firewall}: {problem}")]
+    BadRuleSet { firewall: String, problem: String },
+    #[error("vm {vm} has rule set {firewall}")]
+    RuleSetInUse { firewall: String, vm: String },
+    #[error("vm {vm} runs in a process of an older release, which can't enforce NIC options or a firewall")]
+    UnfilteredProcess { vm: String },
 }
 
 impl NetworkRejection {
@@ -140,6 +162,17 @@ impl NetworkRejection {
             Self::Missing { .. } => "NETWORK_MISSING",
             Self::OpenWithoutNat => "OPEN_WITHOUT_NAT",
             Self::TooManyOpen { .. } => "TOO_MANY_OPEN",
+            Self::BadOption { .. } => "BAD_NIC_OPTION",
+            Self::NeedsAdmin { .. } => "PERMISSION_DENIED",
+            Self::AddressUnavailable { .. } => "BAD_ADDRESS",
+            Self::FixedAddress { .. } => "FIXED_ADDRESS",
+            Self::PortTaken { .. } => "PORT_TAKEN",
+            Self::BadPrivateSetting { .. } => "BAD_NETWORK_SETTING",
+            Self::IsExit { .. } => "NETWORK_IN_USE",
+            Self::HostHasRouter { .. } => "HOST_HAS_ROUTER",
+            Self::BadRuleSet { .. } => "BAD_RULE_SET",
+            Self::RuleSetInUse { .. } => "RULE_SET_IN_USE",
+            Self::UnfilteredProcess { .. } => "PROCESS_TOO_OLD",
         }
     }
 
@@ -156,7 +189,14 @@ impl NetworkRejection {
             | Self::Missing { .. }
             | Self::WouldCutOff { .. }
             | Self::NatIsPermanent { .. }
+            | Self::UnfilteredProcess { .. }
+            | Self::RuleSetInUse { .. }
+            | Self::HostHasRouter { .. }
+            | Self::IsExit { .. }
+            | Self::PortTaken { .. }
+            | Self::FixedAddress { .. }
             | Self::NoSubnet { .. } => RejectionClass::Precondition,
+            Self::NeedsAdmin { .. } => RejectionClass::Denied,
             _ => RejectionClass::Invalid,
         }
     }
@@ -175,6 +215,15 @@ impl NetworkRejection {
             Self::SubnetOfHost { host, .. } | Self::SubnetInUse { host, .. } | Self::Missing { host, .. } => {
                 format!("host {host}")
             }
+            Self::UnfilteredProcess { vm, .. } => format!("vm {vm}"),
+            Self::RuleSetInUse { firewall, .. } => format!("firewall {firewall}"),
+            Self::BadRuleSet { firewall, .. } => format!("firewall {firewall}"),
+            Self::HostHasRouter { host, .. } => format!("host {host}"),
+            Self::IsExit { network, .. } => format!("network {network}"),
+            Self::BadPrivateSetting { network, .. } => format!("network {network}"),
+            Self::PortTaken { port, .. } => format!("port {port}"),
+            Self::FixedAddress { vm, .. } => format!("vm {vm}"),
+            Self::AddressUnavailable { address, .. } => format!("address {address}"),
             _ => String::new(),
         }
     }
@@ -205,6 +254,25 @@ impl NetworkRejection {
                 format!("`poolctl net show {network}` shows its state on each host")
             }
             Self::OpenWithoutNat => "leave out `--open`".into(),
+            Self::BadOption { .. } => "see the options in `poolctl vm set --help`".into(),
+            Self::NeedsAdmin { .. } => "ask an admin of the pool to do it".into(),
+            Self::AddressUnavailable { .. } => "choose another address".into(),
+            Self::FixedAddress { vm, .. } => {
+                format!("release it first: `poolctl vm set {vm} --nic NIC,ip=auto`")
+            }
+            Self::PortTaken { .. } => "choose another port".into(),
+            Self::BadPrivateSetting { .. } => "see `poolctl net create --help`".into(),
+            Self::IsExit { private, .. } => {
+                format!("change that first: `poolctl net set {private} --exit host`")
+            }
+            Self::HostHasRouter { host, .. } => format!("drain it first: `poolctl host drain {host}`"),
+            Self::BadRuleSet { .. } => "`poolctl firewall list` shows the rule sets".into(),
+            Self::RuleSetInUse { firewall, vm, .. } => format!(
+                "detach it with `poolctl vm set {vm} --firewall`, or `poolctl firewall set {firewall} --selector none`"
+            ),
+            Self::UnfilteredProcess { vm, .. } => {
+                format!("migrate it with `poolctl vm migrate {vm}`, or stop and start it")
+            }
             Self::TooManyOpen { max, .. } => format!("give at most {max}; a range FIRST-LAST counts as one"),
             Self::TooManyNics { max, .. } => format!("give at most {max}"),
             Self::SubnetTaken { network, .. } => {

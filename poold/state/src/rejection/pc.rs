@@ -63,6 +63,10 @@ pub enum PcRejection {
         "libtpms {present} on host {host} can't read the TPM of vm {vm}, which has run with libtpms {needed}"
     )]
     OldLibtpms { host: String, vm: String, present: String, needed: String },
+    #[error("the serial number is too long or is not printable ASCII")]
+    BadSerialNumber,
+    #[error("the machine can't give its NICs these names")]
+    BadNicNames,
 }
 
 impl PcRejection {
@@ -76,6 +80,8 @@ impl PcRejection {
             | Self::BadBootOrder
             | Self::BadTimezone
             | Self::BadEfiLoader
+            | Self::BadSerialNumber
+            | Self::BadNicNames
             | Self::WithoutPci
             | Self::NeedsQ35
             | Self::UnusedFirmwareVolume
@@ -109,6 +115,8 @@ impl PcRejection {
             Self::BadBootOrder => "field boot".into(),
             Self::BadTimezone => "field timezone".into(),
             Self::BadEfiLoader => "field efi-loader".into(),
+            Self::BadNicNames => "field nic-names".into(),
+            Self::BadSerialNumber => "field serial-number".into(),
             Self::WithoutPci => "field bus".into(),
             Self::NeedsQ35 => "field machine".into(),
             Self::NoFirmware { .. } => "pool".into(),
@@ -146,6 +154,8 @@ impl PcRejection {
                 "choose a zone from /usr/share/zoneinfo on the hosts, such as Europe/Berlin".into()
             }
             Self::BadEfiLoader => r"give a path such as \EFI\debian\shimx64.efi".into(),
+            Self::BadNicNames => "list distinct names such as ens18 or enp1s0, on buses 1 to 16".into(),
+            Self::BadSerialNumber => "use at most 64 letters, digits, spaces and punctuation marks".into(),
             Self::WithoutPci => "omit `--bus mmio`".into(),
             Self::NeedsQ35 => "use `--machine q35`".into(),
             Self::NoFirmware { .. } => {

@@ -137,6 +137,10 @@ pub enum VmRejection {
     /// The VM has no seed disk; only VMs created from templates have cloud-init settings.
     #[error("vm {vm} has no seed disk, so the pool can't configure its guest")]
     NoSeed { vm: String },
+    #[error("the import of vm {vm} is not finished")]
+    Importing { vm: String },
+    #[error("vm {vm} is not being imported")]
+    NotImporting { vm: String },
 }
 
 impl VmRejection {
@@ -157,6 +161,8 @@ impl VmRejection {
             Self::HasFailed { .. } => "VM_HAS_FAILED",
             Self::NotSuspended { .. } => "VM_NOT_SUSPENDED",
             Self::MemoryBusy { .. } => "VM_MEMORY_BUSY",
+            Self::Importing { .. } => "VM_IMPORTING",
+            Self::NotImporting { .. } => "VM_NOT_IMPORTING",
             Self::OtherMemory { .. } => "VM_OTHER_MEMORY",
             Self::CannotForceUnplug { .. } => "VM_CANNOT_PULL",
             Self::DisksBusy { .. } => "VM_DISKS_BUSY",
@@ -179,6 +185,8 @@ impl VmRejection {
             | Self::HasFailed { .. }
             | Self::NotSuspended { .. }
             | Self::MemoryBusy { .. }
+            | Self::Importing { .. }
+            | Self::NotImporting { .. }
             | Self::NoDisks { .. }
             | Self::DisksChanged { .. }
             | Self::SnapshotInUse { .. }
@@ -205,6 +213,8 @@ impl VmRejection {
             | Self::HasFailed { vm, .. }
             | Self::NotSuspended { vm }
             | Self::MemoryBusy { vm }
+            | Self::Importing { vm }
+            | Self::NotImporting { vm }
             | Self::Rebooting { vm }
             | Self::NoSeed { vm }
             | Self::OtherMemory { vm }
@@ -268,6 +278,8 @@ impl VmRejection {
             ),
             Self::HasFailed { vm, .. } => format!("when that is fixed, start it with `poolctl vm start {vm}`"),
             Self::NotSuspended { vm } | Self::OtherMemory { vm } => format!("see `poolctl vm show {vm}`"),
+Self::Importing { vm } => format!("finish it with `poolctl vm import --cutover {vm}`, or boot a copy with `--test`"),
+Self::NotImporting { .. } => "begin an import under a free name with `poolctl vm import --warm`".into(),
             Self::MemoryBusy { vm } => {
                 format!("try again in a moment; `poolctl task list` lists the running tasks of {vm}")
             }

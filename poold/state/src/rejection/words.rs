@@ -31,6 +31,8 @@ pub enum ObjectKind {
     Channel,
     Silence,
     Registry,
+    /// A firewall rule set.
+    Firewall,
 }
 
 impl ObjectKind {
@@ -53,6 +55,7 @@ impl ObjectKind {
             Self::Cluster => "cluster",
             Self::Disk => "disk",
             Self::Registry => "registry",
+            Self::Firewall => "firewall",
             Self::Channel => "channel",
             Self::Silence => "silence",
             Self::Template => "template",

@@ -2,7 +2,7 @@
 
 use crate::{
     rejection::Rejection,
-    state::{BackupRepository, BackupSource, Labelled, Metadata, PoolState, Task, Template, Volume},
+    state::{BackupRepository, BackupSource, Labelled, Metadata, PoolState, Role, Task, Template, Volume},
 };
 use types::{
     TokenId,
@@ -148,5 +148,20 @@ impl PoolState {
             }
         });
         has_left
+    }
+}
+
+impl PoolState {
+    /// Returns whether a principal is an admin, or the pool itself.
+    #[must_use]
+    pub fn is_admin(&self, principal: &str) -> bool {
+        parse_principal(principal).is_none_or(|(user, token)| {
+            self.user(user).is_ok_and(|user| user.role == Some(Role::Admin))
+                && token.is_none_or(|id| self.access_tokens.get(&id).is_some_and(|it| it.role == Role::Admin))
+        })
+    }
+
+    pub(crate) fn may_use_network(&self, scope: &Labels, id: types::NetworkId) -> bool {
+        self.private_networks.get(&id).is_none_or(|it| it.owner.is_empty() || covers(scope, &it.owner))
     }
 }

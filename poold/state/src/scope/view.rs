@@ -30,6 +30,8 @@ impl PoolState {
         let mut view = Self { unclaimed: Table::default(), ..self.clone() };
         view.tasks.retain(|task| self.covers_task(scope, task));
         view.backup_repositories.retain(|it| covers(scope, self.repository_owner(it)));
+        view.rule_sets.retain(|it| it.owner.is_empty() || covers(scope, &it.owner));
+        hide(&mut view.networks, |it| self.may_use_network(scope, it.id), |it| &mut it.name);
         view.secrets.retain(|it| covers(scope, &it.labels));
         view.alerts.retain(|it| self.named_owner(&it.object).is_some_and(|labels| covers(scope, labels)));
         view.migrations.retain(|it| view.tasks.contains(&it.task));

@@ -4,6 +4,7 @@ use super::{
     pc::PcSpec,
     vm::{HaPolicy, VmSpec, level_of},
 };
+use types::nic::NicOptions;
 use types::{
     Feature,
     settings::{TakesEffect, VmSetting},
@@ -41,6 +42,7 @@ const VM: &[Binding<VmSpec>] = bindings! { VmSpec:
     ha => Ha;
     priority => HaPriority;
     nics => Nics;
+    firewall => Firewall;
     cpu_profile => CpuProfile;
     cpu_level => CpuLevel;
     cluster => Cluster;
@@ -71,6 +73,10 @@ const PC: &[Binding<PcSpec>] = bindings! { PcSpec:
     timezone => Timezone;
     efi_loader => EfiLoader;
     disk_profile => DiskProfile;
+    cpu_model => CpuModel;
+    serial_number => SerialNumber;
+    update_keys => UpdateKeys;
+    nic_names => NicNames;
     // The volume follows from the firmware and the TPM.
     firmware_volume => FirmwareVolume, |_, _| false;
     // `VmSpec::pc_changes` compares these, because it knows the devices.
@@ -92,9 +98,20 @@ impl VmSpec {
     pub fn level(&self) -> Option<u32> {
         let of_container = self.container.as_ref().map(|_| VmSetting::Container);
         let of_seed = self.seed.as_ref().filter(|seed| seed.has_changes()).map(|_| Feature::GuestSettings);
+        let of_nics =
+            self.nics.iter().any(|nic| nic.options != NicOptions::NONE).then_some(Feature::GuestNetworks);
+        let of_secrets = self
+            .container
+            .as_ref()
+            .filter(|it| !it.secret_files.is_empty())
+            .map(|_| Feature::ContainerApplications);
         let default = Self::default();
-        let features =
-            differing(VM, &default, self).chain(of_container).map(VmSetting::feature).chain(of_seed);
+        let features = differing(VM, &default, self)
+            .chain(of_container)
+            .map(VmSetting::feature)
+            .chain(of_seed)
+            .chain(of_nics)
+            .chain(of_secrets);
         let levels = features.filter(|feature| *feature != Feature::Base).map(Feature::level);
         levels.chain(self.cpu_profile.and_then(level_of)).chain(self.pc.as_deref().map(PcSpec::level)).max()
     }
@@ -118,6 +135,11 @@ impl VmSpec {
     pub(crate) fn with_immediate(mut self, desired: &Self) -> Self {
         for binding in VM.iter().filter(|it| it.setting.rule().effect == TakesEffect::Now) {
             (binding.copy)(&mut self, desired);
+        }
+        for nic in &mut self.nics {
+            if let Some(wanted) = desired.nics.iter().find(|it| it.is_same_device(nic)) {
+                nic.options = NicOptions { manual_ip: nic.options.manual_ip, ..wanted.options.clone() };
+            }
         }
         self
     }

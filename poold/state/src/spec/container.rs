@@ -46,6 +46,9 @@ pub struct ContainerSpec {
     /// Assigned by the pool; `None` in a template.
     #[serde(default, skip_serializing_if = "is_default")]
     pub guest: Option<GuestImages>,
+    /// The file names in `/run/secrets` that differ from their secret's name.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub secret_files: std::collections::BTreeMap<String, String>,
 }
 
 /// The files of the package `poold-guest`, as images of the pool.
@@ -102,6 +105,12 @@ impl GuestImages {
 }
 
 impl ContainerSpec {
+    /// Returns the file name of a secret in `/run/secrets`.
+    #[must_use]
+    pub fn secret_file<'a>(&'a self, secret: &'a String) -> &'a String {
+        self.secret_files.get(secret).unwrap_or(secret)
+    }
+
     /// Returns the settings with which the process runs.
     #[must_use]
     pub fn effective_process(&self) -> Process {
@@ -171,6 +180,15 @@ impl ContainerSpec {
         require(self.files.len().max(self.secrets.len()) <= CONTAINER_FILES_MAX, || {
             format!("it can have at most {CONTAINER_FILES_MAX} files, and as many secrets")
         })?;
+        let names: BTreeSet<_> = self.secrets.iter().map(|name| self.secret_file(name)).collect();
+        require(
+            names.len() == self.secrets.len()
+                && self
+                    .secret_files
+                    .values()
+                    .all(|it| !it.contains('/') && check_path(&format!("/secrets/{it}")).is_ok()),
+            || "each secret needs a file name of its own, without `/`".into(),
+        )?;
         let files = self.files.iter().map(|file| &file.path);
         let paths =
             self.mounts.iter().map(|it| &it.path).chain(new.iter().map(|it| &it.path)).chain(files.clone());

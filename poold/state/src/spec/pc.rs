@@ -10,8 +10,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use types::{
     Feature, ImageId, MacAddress, VolumeId,
     pc::{
-        BootDevice, CDROMS_MAX, DiskModel, DiskProfile, DisplayProtocol, Firmware, GuestOs,
-        MACHINE_TYPE_DEFAULT, NicModel, is_machine_type,
+        BootDevice, CDROMS_MAX, CpuModel, DiskModel, DiskProfile, DisplayProtocol, Firmware, GuestOs,
+        MACHINE_TYPE_DEFAULT, NicModel, NicName, SERIAL_OF_UUID, is_machine_type,
     },
 };
 
@@ -20,6 +20,9 @@ const TIMEZONE_BYTES_MAX: usize = 64;
 
 /// Maximum length of a boot loader's path, which is FAT's limit.
 const EFI_LOADER_BYTES_MAX: usize = 255;
+
+/// Maximum length of a serial number, which is that of a string in SMBIOS 2.6.
+const SERIAL_BYTES_MAX: usize = 64;
 
 /// The hardware of a q35 VM.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -59,6 +62,18 @@ pub struct PcSpec {
     /// Changes only on request, because some databases depend on the physical block size.
     #[serde(default, skip_serializing_if = "is_default")]
     pub disk_profile: DiskProfile,
+    /// Changes only on request, because Windows activation notices another processor.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub cpu_model: CpuModel,
+    /// The serial number in SMBIOS, or [`SERIAL_OF_UUID`]; empty for none.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub serial_number: String,
+    /// Whether each boot adds the firmware image's Secure Boot certificates to the VM's variables.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub update_keys: bool,
+    /// The [`NicName`] for each position on the bus, separated by commas.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub nic_names: String,
 }
 
 impl PcSpec {
@@ -91,15 +106,36 @@ impl PcSpec {
             timezone: String::new(),
             efi_loader: String::new(),
             disk_profile: DiskProfile::Legacy,
+            update_keys: false,
+            nic_names: String::new(),
+            serial_number: String::new(),
+            cpu_model: CpuModel::Qemu64,
         }
     }
 
     /// Returns the feature level that these settings need.
     #[must_use]
     pub fn level(&self) -> u32 {
-        match self.disk_profile {
-            DiskProfile::Legacy => Feature::Q35.level(),
-            DiskProfile::Modern => Feature::DiskProfiles.level(),
+        let mut models = self.disk_models.values().chain([&self.disk_model]);
+        let uses = [
+            (self.disk_profile == DiskProfile::Modern, Feature::DiskProfiles),
+            (self.update_keys, Feature::PcHardware),
+            (!self.nic_names.is_empty(), Feature::PcHardware),
+            (!self.serial_number.is_empty(), Feature::PcHardware),
+            (self.cpu_model == CpuModel::Host, Feature::PcHardware),
+            (models.any(|it| *it == DiskModel::VirtioScsi), Feature::PcHardware),
+        ];
+        uses.iter()
+            .filter(|(is_used, _)| *is_used)
+            .map(|(_, feature)| feature.level())
+            .fold(Feature::Q35.level(), u32::max)
+    }
+
+    /// Removes the UUID and a chosen serial number, which a copy of the VM must not share.
+    pub fn clear_identity(&mut self) {
+        self.uuid = None;
+        if !self.serial_number.is_empty() {
+            SERIAL_OF_UUID.clone_into(&mut self.serial_number);
         }
     }
 
@@ -150,6 +186,8 @@ impl PcSpec {
         let boot_devices = self.boot.iter().collect::<BTreeSet<_>>().len();
         let is_loader =
             self.efi_loader.len() <= EFI_LOADER_BYTES_MAX && !self.efi_loader.contains(char::is_control);
+        let is_serial = self.serial_number.len() <= SERIAL_BYTES_MAX
+            && self.serial_number.bytes().all(|byte| matches!(byte, b' '..=b'~'));
         let rules = [
             (is_machine_type(&self.machine_type), PcRejection::BadMachineType),
             (!self.secure_boot || self.firmware == Firmware::Uefi, PcRejection::SecureBootWithoutUefi),
@@ -157,6 +195,8 @@ impl PcSpec {
             (boot_devices > 0 && boot_devices == self.boot.len(), PcRejection::BadBootOrder),
             (self.timezone.is_empty() || is_zone, PcRejection::BadTimezone),
             (is_loader, PcRejection::BadEfiLoader),
+            (is_serial, PcRejection::BadSerialNumber),
+            (NicName::parse_list(&self.nic_names).is_some(), PcRejection::BadNicNames),
         ];
         rules.into_iter().find(|(holds, _)| !holds).map_or(Ok(()), |(_, rejection)| Err(rejection.into()))
     }

@@ -1,6 +1,7 @@
 //! Tests that the pool state behaves as the table of settings says.
 
 use super::{GuestSeed, HaPolicy, NicSpec, PcSpec, PciBus, VmSpec};
+use crate::command::{NewExit, NewPrefix, PrivateChange};
 use crate::{
     Command, Outcome,
     command::{
@@ -124,17 +125,40 @@ fn pool_settings_have_the_ranges_and_levels_of_the_table() {
     }
 }
 
+fn private_change(setting: NetworkSetting, host: types::HostId) -> Option<PrivateChange> {
+    let mut change = PrivateChange::default();
+    match setting {
+        NetworkSetting::Private => {}
+        NetworkSetting::Plain => change.plain = Some(true),
+        NetworkSetting::Exit => change.exit = Some(NewExit::Host),
+        NetworkSetting::RouterHost => change.preferred_host = Some(host),
+        NetworkSetting::Ipv6Prefix => change.ipv6 = Some(NewPrefix::Ula),
+        _ => return None,
+    }
+    Some(change)
+}
+
 #[test]
 fn network_settings_have_the_effects_of_the_table() {
     let vlan = |uplink: &str, vlan| NetworkLink::Vlan { uplink: uplink.into(), vlan };
     for &setting in NetworkSetting::ALL {
         let mut pool = Pool::new(1);
-        let link = if setting == NetworkSetting::Open { NetworkLink::Nat } else { vlan("eth0", 1) };
+        let private = private_change(setting, pool.hosts()[0]);
+        let link = if setting == NetworkSetting::Open || private.is_some() {
+            NetworkLink::Nat
+        } else {
+            vlan("eth0", 1)
+        };
         let addressing = Some(NetworkAddressing::of("10.7.0.0/24".parse().unwrap()));
         let create = CreateNetwork { name: "lan".into(), link, addressing, ipv6: Ipv6Mode::default() };
         let Outcome::Network(network) = pool.accept(NetworkCommand::CreateNetwork(create).into()) else {
             panic!()
         };
+        let set_private =
+            |change| NetworkCommand::SetPrivate { set: Box::new(SetNetwork::of(network)), change };
+        if private.is_some() && setting != NetworkSetting::Private {
+            pool.accept(set_private(PrivateChange::default()).into());
+        }
         let vm = pool.stopped_vm("web", HaPolicy::None);
         pool.accept(pool.set_vm(vm, |spec| spec.nics.push(NicSpec::on(network))));
         pool.start(vm, None);
@@ -151,11 +175,12 @@ fn network_settings_have_the_effects_of_the_table() {
             NetworkSetting::Range => set.range = Some(NewRange::Of(range)),
             NetworkSetting::Excluded => set.excluded = Some(vec![range]),
             NetworkSetting::Open => set.open = Some(vec!["192.0.2.1-9".parse().unwrap()]),
+            _ => assert!(private.is_some(), "{setting:?}"),
         }
         let notified = |pool: &Pool| pool.state.network(network).unwrap().notified_ms;
         let before = notified(&pool);
         pool.now_ms += 1;
-        let effect = match pool.apply(NetworkCommand::SetNetwork(set).into()) {
+        let effect = match pool.apply(private.map_or(NetworkCommand::SetNetwork(set), set_private).into()) {
             Err(_) => TakesEffect::WhileStopped,
             Ok(_) if notified(&pool) == before => TakesEffect::Now,
             Ok(_) => TakesEffect::NextBoot,

@@ -15,6 +15,7 @@ use crate::{
 };
 use serde::{Deserialize, Serialize};
 use std::net::Ipv4Addr;
+use types::nic::NicOptions;
 use types::{
     ByteCount, ClusterId, CpuLevel, CpuProfile, ImageId, MacAddress, MemoryPages, NetworkId, VolumeId,
     defaults::HA_PRIORITY_DEFAULT,
@@ -79,6 +80,9 @@ pub struct VmSpec {
     /// Set if the VM is a container.
     #[serde(default, skip_serializing_if = "is_default")]
     pub container: Option<Box<ContainerSpec>>,
+    /// Names of the firewall rule sets.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub firewall: std::collections::BTreeSet<String>,
 }
 
 /// A VM's disk. Serialised as just the volume ID while that is its only field.
@@ -101,6 +105,8 @@ pub struct NicSpec {
     pub mac: Option<MacAddress>,
     /// The NIC's IPv4 address, if the pool allocates addresses on its network.
     pub ip: Option<Ipv4Addr>,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub options: NicOptions,
 }
 
 /// Serialises an optional MAC address. The pool state always has one, so it is written as a plain address, with all
@@ -147,10 +153,21 @@ impl From<VolumeId> for DiskSpec {
 }
 
 impl NicSpec {
+    /// Returns a new NIC on `network` with the options that a copy of this one gets.
+    #[must_use]
+    pub fn copy_on(&self, network: NetworkId) -> Self {
+        Self { options: self.options.of_copy(), ..Self::on(network) }
+    }
+
     /// Returns a new NIC on `network`, with no addresses assigned yet.
     #[must_use]
     pub const fn on(network: NetworkId) -> Self {
-        Self { network, mac: None, ip: None }
+        Self { network, mac: None, ip: None, options: NicOptions::NONE }
+    }
+
+    /// Returns whether two specs describe the same device of a VM, perhaps with different options.
+    pub(crate) fn is_same_device(&self, other: &Self) -> bool {
+        (self.mac, self.network) == (other.mac, other.network)
     }
 
     /// Returns whether two NICs have the same MAC address, or the same IP address on the same network.
@@ -184,6 +201,7 @@ impl Default for VmSpec {
             memory_max: None,
             pc: None,
             container: None,
+            firewall: Default::default(),
         }
     }
 }
@@ -308,6 +326,7 @@ impl VmSpec {
             memory_max,
             pc,
             container: _,
+            firewall: _,
         } = self;
         check_setting(Field::Vcpus, u64::from(*vcpus), VmSetting::Vcpus.range())?;
         check_setting(Field::Memory, memory.0, VmSetting::Memory.range())?;

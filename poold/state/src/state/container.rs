@@ -40,6 +40,9 @@ pub struct ContainerStatus {
     pub problem: String,
     /// Whether all volumes have been mounted since the boot.
     pub mounted: bool,
+    /// How full each writable file system is, by path.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub used_percent: BTreeMap<String, u32>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]

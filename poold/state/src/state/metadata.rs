@@ -38,4 +38,5 @@ pub enum SetMember {
     Network(NetworkId),
     Group(GroupId),
     BackupPlan(BackupPlanId),
+    RuleSet(u64),
 }

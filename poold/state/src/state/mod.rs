@@ -15,7 +15,9 @@ mod metadata;
 pub mod migration;
 pub mod network;
 pub mod placement;
+pub mod private_network;
 pub mod request;
+mod rule_set;
 pub mod table;
 pub mod task;
 pub mod template;
@@ -71,7 +73,9 @@ pub use network::{
 pub use placement::affinity::{Group, GroupRule, GroupStrength};
 pub use placement::balancing::Balancing;
 pub use placement::cluster::{Cluster, DEFAULT_CLUSTER};
+pub use private_network::{Exit, PrivateNetwork, Router, Tunnel};
 pub use request::{Answer, RequestTable};
+pub use rule_set::RuleSet;
 pub use table::Table;
 pub use task::{BackupTask, Copies, RewriteKind, Task, TaskKind, TaskState};
 pub use template::image::{FirmwareSupport, Image};
@@ -82,6 +86,7 @@ pub use template::record::{
 pub use template::registry::Registry;
 pub use types::{AttachmentSecret, CertificateFingerprint};
 pub use vm::clone::{ClonedDisk, DiskCloning, VmCloning};
+pub use vm::import::VmImport;
 pub use vm::record::{Desired, Intent, SeedUse, StartCause, StopMode, Vm, VmState};
 pub use vm::snapshot::{GuestFiles, VmRevert, VmRun, VmSnapshot, VmSnapshotDisk, VmSnapshotState};
 pub use vm::stored_memory::{MemoryStage, Processor, SnapshotMemory, StoredDisk, StoredMemory};
@@ -238,6 +243,16 @@ pub struct PoolState {
     pub links: Table<HostId, HostLinks>,
     #[serde(default, skip_serializing_if = "is_default")]
     pub shutdown: Option<Shutdown>,
+    /// The further settings and the router of each network whose link is [`NetworkLink::Private`].
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub private_networks: Table<NetworkId, PrivateNetwork>,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub tunnels: Table<HostId, Tunnel>,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub rule_sets: Table<String, RuleSet>,
+    /// VM processes of older releases, which can't enforce NIC options or a firewall, by their process epoch.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub unfiltered_processes: Table<VmId, types::Epoch>,
 }
 
 crate::declare_thread_safe!(PoolState);

@@ -82,6 +82,8 @@ pub enum NetworkLink {
     /// A bridge that the pool creates on each host, with the gateway on it and NAT to the host's address. Meant for
     /// labs: guests can connect outwards, but not to guests on other hosts.
     Nat,
+    /// A VXLAN over all hosts.
+    Private,
 }
 
 /// The IPv4 configuration of a network whose addresses the pool assigns.
@@ -199,6 +201,12 @@ pub fn is_interface_name(name: &str) -> bool {
 }
 
 impl NetworkLink {
+    /// Returns whether machines outside the pool share the link.
+    #[must_use]
+    pub fn is_lan(&self) -> bool {
+        matches!(self, Self::Bridge { .. } | Self::Vlan { .. })
+    }
+
     /// Returns the link type's name as shown to operators.
     #[must_use]
     pub fn as_str(&self) -> &'static str {
@@ -206,6 +214,7 @@ impl NetworkLink {
             Self::Bridge { .. } => "bridge",
             Self::Vlan { .. } => "vlan",
             Self::Nat => "nat",
+            Self::Private => "private",
         }
     }
 }

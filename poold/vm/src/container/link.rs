@@ -127,6 +127,12 @@ impl Link {
         let _ = self.state.subscribe().wait_for(|state| state.check().is_ok()).await;
     }
 
+    /// Returns a future that completes once the guest has stopped, resumed or reopened its port after this call.
+    pub(super) fn interruption(&self) -> impl Future<Output = ()> {
+        let mut state = self.state.subscribe();
+        async move { state.changed().await.unwrap_or_default() }
+    }
+
     /// Sends a request once, and returns the response with its data.
     pub(super) async fn call(
         &self,
@@ -224,7 +230,12 @@ fn wait_of(request: &Request) -> Duration {
         | Request::Logs { wait_ms, .. }
         | Request::Read { wait_ms, .. }
         | Request::Write { wait_ms, .. } => Duration::from_millis(*wait_ms),
-        Request::Start { .. } | Request::Close { .. } | Request::Unknown => Duration::ZERO,
+        Request::Start { .. }
+        | Request::Close { .. }
+        | Request::ReadClock
+        | Request::AdjustClock { .. }
+        | Request::SetHosts
+        | Request::Unknown => Duration::ZERO,
     }
 }
 

@@ -7,11 +7,13 @@
 //! ```
 //! - [`link`]: sends requests in frames, and matches the responses.
 //! - [`calls`]: converts the calls of `ExecService`.
+//! - [`follow`]: sends the host's time and the names of other VMs.
 //! - [`log`]: a copy of the container's output, for when its agent can't answer.
 //!
 //! The agent keeps all state, so a migration's target simply asks again. All of its responses are untrusted.
 
 mod calls;
+mod follow;
 mod link;
 mod log;
 #[cfg(test)]
@@ -25,6 +27,7 @@ use guest_protocol::{DATA_BYTES_MAX, ProcessState, Request, Response};
 use link::{CallError, Link, TEXT_CHARS_MAX};
 use log::Log;
 use proto::{limits::CONSOLE_RING_BYTES, v1};
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::time::sleep;
@@ -40,6 +43,10 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Number of requests that fetch the whole log, with a margin for responses that are not full.
 const FETCHES_MAX: usize = 8 * CONSOLE_RING_BYTES / DATA_BYTES_MAX;
+
+/// Limits on the reported file systems, which end up in the pool's state.
+const MOUNTS_MAX: usize = 16;
+const PATH_BYTES_MAX: usize = 512;
 
 /// The host side of one container's agent.
 pub struct Container {
@@ -91,6 +98,7 @@ impl Container {
                 out_of_memory: status.out_of_memory,
                 problem: plain(&std::mem::take(&mut status.problem), TEXT_CHARS_MAX),
                 mounted: status.mounted,
+                used_percent: bounded_usage(std::mem::take(&mut status.used_percent)),
             });
             known = Some(status);
             sleep(POLL_INTERVAL).await;
@@ -123,6 +131,15 @@ impl Container {
         }
         Ok(())
     }
+}
+
+fn bounded_usage(used_percent: BTreeMap<String, u32>) -> BTreeMap<String, u32> {
+    used_percent
+        .into_iter()
+        .filter(|(path, _)| path.len() <= PATH_BYTES_MAX && !path.contains(char::is_control))
+        .take(MOUNTS_MAX)
+        .map(|(path, percent)| (path, percent.min(100)))
+        .collect()
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {

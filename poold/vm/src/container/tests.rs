@@ -3,7 +3,8 @@
 use super::*;
 use guest_protocol::{Chunk, Frame, FrameReader, Output, Refusal, Status};
 use proto::v1::exec_call::Request as Call;
-use tokio::time::{Instant, interval};
+use tokio::sync::watch;
+use tokio::time::{Instant, interval, timeout};
 use tonic::Code;
 
 /// Starts a container whose agent responds as `respond` says, with noise and a foreign response before each frame.
@@ -123,4 +124,41 @@ fn the_log_is_bounded_and_contiguous() {
     assert!(text(&log) == vec![b'y'; CONSOLE_RING_BYTES]);
     log.append(output(log.end() + 1, b"z", false));
     assert_eq!(text(&log), b"z");
+}
+
+#[tokio::test]
+async fn the_time_and_known_names_are_sent_again_after_a_pause() {
+    let (counter, mut counts) = watch::channel((0, 0));
+    let container = container(move |request| {
+        match request {
+            Request::ReadClock => return Some(Response::Clock { time_ns: 7 }),
+            Request::AdjustClock { time_ns: 7, offset_ns: 1.. } => {
+                counter.send_modify(|(clock, _)| *clock += 1)
+            }
+            Request::SetHosts => counter.send_modify(|(_, names)| *names += 1),
+            _ => return None,
+        }
+        Some(Response::Done)
+    })
+    .await;
+    let mut reach = async |clock, names| {
+        let reached = counts.wait_for(|counts| counts.0 >= clock && counts.1 >= names);
+        *timeout(Duration::from_secs(30), reached).await.unwrap().unwrap()
+    };
+    let hosts = watch::Sender::new(None);
+    container.follow_host(hosts.subscribe());
+    assert_eq!(reach(1, 0).await.1, 0);
+    hosts.send_replace(Some("10.0.0.2 db\n".to_owned()));
+    let (clock, names) = reach(1, 1).await;
+    container.link.set_presence(Presence::Paused);
+    container.link.set_presence(Presence::Running);
+    reach(clock + 1, names + 1).await;
+}
+
+#[test]
+fn the_reported_usage_is_bounded() {
+    let paths = (0..99).map(|index| format!("/v{index}")).chain(["/".repeat(513), "/\x1b".to_owned()]);
+    let usage = bounded_usage(paths.map(|path| (path, 999)).collect());
+    assert_eq!(usage.len(), MOUNTS_MAX);
+    assert!(usage.iter().all(|(path, percent)| path.starts_with("/v") && *percent == 100));
 }

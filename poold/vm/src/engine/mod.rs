@@ -150,6 +150,8 @@ pub struct EngineStatus {
     /// Notes on where the guest's boot deviated from the boot loader configuration on its disk. They quote untrusted
     /// disk content.
     pub boot_notes: Vec<String>,
+    /// After a q35 guest's reboot, the encoded RTC offset and TPM requests for the next VM process.
+    pub reboot_state: Option<String>,
 }
 
 /// IP addresses that were learned from the traffic of one NIC.

@@ -133,6 +133,13 @@ impl machine_server::Machine for MachineService {
         self.ask(|reply| Request::UpdateVolumes(request.into_inner().volumes, reply)).await
     }
 
+    async fn set_network_policy(
+        &self,
+        request: tonic::Request<v1::NetworkPolicy>,
+    ) -> Result<Response<v1::MachineStatus>, Status> {
+        self.ask_vm(|reply| VmRequest::SetNetworkPolicy(request.into_inner(), reply)).await
+    }
+
     async fn set_devices(
         &self,
         request: tonic::Request<v1::SetDevicesRequest>,

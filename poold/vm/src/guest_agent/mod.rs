@@ -29,6 +29,7 @@ pub use commands::{Change, NamedNic, plain};
 pub use freeze::Frozen;
 
 use guest_io::{PortFull, PortLink};
+use proto::pc::{GuestOs, WINDOWS_FREEZE_TIMEOUT};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -133,6 +134,16 @@ pub struct Limits {
     pub alarm: Duration,
     /// Initial and maximum interval between polls for guest information.
     pub poll_intervals: (Duration, Duration),
+}
+
+impl Limits {
+    /// Returns the limits for a guest's operating system, if that is known.
+    pub fn of(os: Option<GuestOs>) -> Self {
+        match os {
+            Some(GuestOs::Windows) => Self { hooks: WINDOWS_FREEZE_TIMEOUT, ..Self::default() },
+            _ => Self::default(),
+        }
+    }
 }
 
 impl Default for Limits {

@@ -48,6 +48,8 @@ pub(super) struct Vm {
     pub(super) agent: Option<GuestAgent>,
     /// The client of a container's agent.
     pub(super) container: Option<Arc<Container>>,
+    /// The lines for a container's `/etc/hosts`, once the daemon has sent them.
+    pub(super) hosts: tokio::sync::watch::Sender<Option<String>>,
 }
 
 impl Vm {
@@ -76,6 +78,7 @@ impl Vm {
             engine: None,
             agent: None,
             container: None,
+            hosts: Default::default(),
         })
     }
 
@@ -88,9 +91,16 @@ impl Vm {
         };
         let container_port = engine.agent_port().filter(|_| self.config.container.is_some());
         self.container = container_port.map(|port| Container::spawn(port, console.clone()));
+        if let Some(container) = &self.container {
+            container.follow_host(self.hosts.subscribe());
+        }
         self.agent = engine.agent_port().map(|port| match &self.container {
             Some(container) => GuestAgent::spawn(container.link.clone(), Box::new(runs), Limits::default()),
-            None => GuestAgent::spawn(port, Box::new(runs), Limits::default()),
+            None => GuestAgent::spawn(
+                port,
+                Box::new(runs),
+                Limits::of(self.spec.pc.as_ref().map(|pc| pc.machine.os)),
+            ),
         });
         self.engine = Some(engine);
     }

@@ -20,6 +20,7 @@ mod guest;
 mod lifecycle;
 mod machine;
 pub mod migration;
+mod network_policy;
 mod screen;
 mod spec;
 mod superseded;
@@ -307,6 +308,10 @@ impl Workload for Process {
             VmRequest::PrepareIncoming(request, answer) => self.prepare_incoming(&request, answer),
             VmRequest::StartOutgoing(request, reply) => {
                 let done = self.start_outgoing(&request);
+                self.answer(reply, done);
+            }
+            VmRequest::SetNetworkPolicy(request, reply) => {
+                let done = self.vm("SetNetworkPolicy").and_then(|vm| vm.set_network_policy(request));
                 self.answer(reply, done);
             }
             VmRequest::SetDevices(request, reply) => self.set_devices(&request, reply),

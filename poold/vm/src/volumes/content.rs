@@ -7,7 +7,7 @@ use futures::{Stream, StreamExt as _, TryFutureExt as _, TryStreamExt as _, stre
 use proto::limits::CHUNK_BYTES;
 use proto::v1::VolumePiece;
 use std::ops::Range;
-use storage::nbd::{Export, ExportError, Extent, ExtentKind};
+use storage::nbd::{Export, ExportError, Extent, ExtentKind, Zeroing};
 use tonic::Status;
 
 /// Maximum number of `VolumePiece` chunks in flight: enough to keep the disks busy, and at most 8 MiB.
@@ -51,14 +51,20 @@ pub async fn write(
 ) -> Result<(), Status> {
     let volume = &content.0;
     let write = |piece: VolumePiece| async move {
-        let (offset, len) = (piece.offset, piece.data.len());
-        let whole = offset.is_multiple_of(512) && len.is_multiple_of(512) && len <= CHUNK_BYTES;
-        if !whole || offset.checked_add(len as u64).is_none_or(|end| end > volume.size_bytes()) {
+        let (offset, len) =
+            (piece.offset, if piece.data.is_empty() { piece.zero_bytes } else { piece.data.len() as u64 });
+        let whole = offset.is_multiple_of(512) && len.is_multiple_of(512) && piece.data.len() <= CHUNK_BYTES;
+        if !whole || offset.checked_add(len).is_none_or(|end| end > volume.size_bytes()) {
             return Err(Status::invalid_argument(format!(
                 "{len} bytes at {offset} are not a valid range of the volume"
             )));
         }
-        volume.write(offset, Bytes::from(piece.data)).await.map_err(|error| failed("write", offset, error))
+        let written = match piece.data.is_empty() {
+            true if len == 0 => Ok(()),
+            true => volume.write_zeroes(offset, len, Zeroing::MayFree).await,
+            false => volume.write(offset, Bytes::from(piece.data)).await,
+        };
+        written.map_err(|error| failed("write", offset, error))
     };
     pieces.try_for_each_concurrent(PIECES_MAX, write).await?;
     volume.flush().await.map_err(|error| failed("flush", 0, error))

@@ -31,7 +31,12 @@ pub async fn read<F: Future<Output = Result<Bytes, Status>>>(
     };
     match read(range.start, len(range.clone())?).await {
         Ok(data) => {
-            return Ok(vec![VolumePiece { offset: range.start, data: data.to_vec(), damaged: false }]);
+            return Ok(vec![VolumePiece {
+                offset: range.start,
+                data: data.to_vec(),
+                damaged: false,
+                ..Default::default()
+            }]);
         }
         Err(status) if status.code() == Code::DataLoss => {}
         Err(status) => return Err(status),
@@ -53,7 +58,7 @@ pub async fn read<F: Future<Output = Result<Bytes, Status>>>(
         };
         match pieces.last_mut() {
             Some(last) if last.damaged == damaged => last.data.extend(data),
-            _ => pieces.push(VolumePiece { offset, data, damaged }),
+            _ => pieces.push(VolumePiece { offset, data, damaged, ..Default::default() }),
         }
         offset = end;
     }

@@ -1,17 +1,14 @@
 //! IOPS and bandwidth limits of a volume, which may change while requests are waiting.
 //!
 //! Each request reserves a slot on a timeline and starts when the earlier requests have used up their share of the
-//! rate. An idle volume may start [`BURST`] worth of work at once, so that a limit does not delay isolated requests. A
+//! rate. An idle volume may start 0.1 s worth of work at once, so that a limit does not delay isolated requests. A
 //! request larger than a burst passes whole and delays the following ones, so no request starves.
 
+use proto::pacing::RateTimeline;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
-
-/// Maximum idle time for which the rate limiter lets a volume accumulate burst credit: too short for a person to
-/// notice, but much longer than one request.
-const BURST: Duration = Duration::from_millis(100);
 
 /// I/O limits of a volume; `None` means unlimited.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -20,24 +17,6 @@ pub struct Limits {
     pub operations_per_s: Option<u64>,
     /// Bandwidth limit in bytes read or written per second.
     pub bytes_per_s: Option<u64>,
-}
-
-/// State of one I/O rate limit: a timeline on which each admitted request reserves a time slot.
-#[derive(Debug, Clone, Copy, Default)]
-struct RateTimeline {
-    /// End of the last time slot that a request has reserved.
-    taken_until: Duration,
-}
-
-impl RateTimeline {
-    /// Reserves `amount` units at `per_s` per second. Returns the time at which the request may start, and the updated
-    /// timeline.
-    fn place(self, now: Duration, amount: u64, per_s: u64) -> (Duration, Self) {
-        let begin = self.taken_until.max(now.saturating_sub(BURST));
-        let nanoseconds = u128::from(amount) * 1_000_000_000 / u128::from(per_s.max(1));
-        let used = Duration::from_nanos(u64::try_from(nanoseconds).unwrap_or(u64::MAX));
-        (begin, Self { taken_until: begin.saturating_add(used) })
-    }
 }
 
 /// A volume's I/O rate limiter, with no clock of its own. Its methods take `now` as the time since the limiter was

@@ -94,7 +94,7 @@ fn maintenance_waits_for_a_reboot_and_spares_a_host_that_the_pool_needs() -> Res
 }
 
 /// Starts a pool of release 0.3 that this build's `poolctl` manages.
-fn released_pool() -> Result<Pool> {
+pub fn released_pool() -> Result<Pool> {
     static UNPACKED: Once = Once::new();
     let dir = tests::binaries::target_root().join("released-8b646838");
     let mut unpack = Command::new(tests::binaries::workspace_dir().join("tests/released/unpack-programs"));

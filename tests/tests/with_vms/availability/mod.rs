@@ -2,7 +2,7 @@
 //! default timing, and print the longest write stall. `cargo xtask chaos --redundant` checks the time limits.
 
 mod links;
-mod maintenance;
-mod support;
+pub mod maintenance;
+pub mod support;
 mod unmanaged;
 mod zones;

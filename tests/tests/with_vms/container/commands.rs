@@ -85,7 +85,8 @@ fn check_flags(pool: &Pool) -> Result<()> {
     );
     for (line, code, text) in [
         ("container run web busybox:test", 4, "already exists"),
-        ("container run new busybox:test -p 80:80", 2, "its own address"),
+        ("container run new busybox:test -p 127.0.0.1:80:80", 2, "one address"),
+        ("container run new busybox:test --sysctl a=1", 2, "--cmdline sysctl."),
         ("container run new busybox:test -v /srv:/srv", 2, "container cp"),
         ("container run new busybox:test --health-retries 2", 2, "--health-cmd"),
         ("container update web --undo -e A=1", 2, "--undo"),

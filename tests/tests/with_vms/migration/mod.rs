@@ -1,5 +1,6 @@
 //! End-to-end tests of live migration.
 
+mod arguments;
 mod ethernet;
 mod handover;
 mod live;

@@ -1,7 +1,7 @@
 //! The devices of the q35 machine, with Debian's drivers and guest agent.
 
 use super::debian::{boot, log_in, pool_with_vm};
-use super::support::{OPERATOR, VM, import, migrate, poolctl, restarted_by};
+use super::support::{OPERATOR, VM, import, migrate, poolctl, restarted_by, upgrade_qemu};
 use anyhow::{Context as _, Result};
 use std::fs;
 use std::process::Command;
@@ -10,8 +10,13 @@ use tests::wait::{PATIENCE, wait_for};
 use tests::{Pool, alone, output};
 
 /// The models with their Linux drivers.
-const DISK_MODELS: [(&str, &str); 4] =
-    [("virtio", "virtio-pci"), ("sata", "ahci"), ("pvscsi", "vmw_pvscsi"), ("lsi-sas", "mptsas")];
+const DISK_MODELS: [(&str, &str); 5] = [
+    ("virtio", "virtio-pci"),
+    ("sata", "ahci"),
+    ("virtio-scsi", "virtio-pci"),
+    ("pvscsi", "vmw_pvscsi"),
+    ("lsi-sas", "mptsas"),
+];
 const NIC_MODELS: [(&str, &str); 4] =
     [("virtio", "virtio_net"), ("e1000e", "e1000e"), ("e1000", "e1000"), ("vmxnet3", "vmxnet3")];
 
@@ -60,7 +65,7 @@ fn check_nic(guest: &mut Guest<'_>, mac: &str, driver: &str) -> Result<()> {
 fn every_disk_and_nic_model_works_before_and_after_a_migration() -> Result<()> {
     let _turn = alone();
     let pool = pool_with_vm("--disk-profile modern")?;
-    for (index, ((disk, _), (nic, _))) in DISK_MODELS.iter().zip(NIC_MODELS).enumerate() {
+    for (index, ((disk, _), (nic, _))) in DISK_MODELS.iter().zip(NIC_MODELS.iter().cycle()).enumerate() {
         let mac = mac(index);
         pool.create_volume(disk, &format!("{}MiB", 16 + index), 3)?;
         poolctl(&pool, &format!("vm set guest --add-disk {disk} --disk-model {disk}={disk}"))?;
@@ -77,13 +82,13 @@ fn every_disk_and_nic_model_works_before_and_after_a_migration() -> Result<()> {
             "{driver}"
         );
         write_disk(&mut guest, &disk, 1)?;
-        check_nic(&mut guest, &mac(index), NIC_MODELS[index].1)?;
+        check_nic(&mut guest, &mac(index), NIC_MODELS[index % NIC_MODELS.len()].1)?;
         disks.push(disk);
     }
     migrate(&pool, "h2")?;
     for (index, disk) in disks.iter().enumerate() {
         check_disk(&mut guest, disk, 1)?;
-        check_nic(&mut guest, &mac(index), NIC_MODELS[index].1)?;
+        check_nic(&mut guest, &mac(index), NIC_MODELS[index % NIC_MODELS.len()].1)?;
     }
 
     restarted_by(&pool, || guest.type_line("reboot"))?;
@@ -99,12 +104,12 @@ fn every_disk_and_nic_model_works_before_and_after_a_migration() -> Result<()> {
 fn interrupted_virtio_and_sata_writes_are_repeated_on_the_target() -> Result<()> {
     let _turn = alone();
     let pool = pool_with_vm("--disk-profile modern")?;
-    for (index, (model, _)) in DISK_MODELS[..2].iter().enumerate() {
+    for (index, (model, _)) in DISK_MODELS[..3].iter().enumerate() {
         pool.create_volume(model, &format!("{}MiB", 16 + index), 3)?;
         poolctl(&pool, &format!("vm set guest --add-disk {model} --disk-model {model}={model}"))?;
     }
     let mut guest = boot(&pool, "h1")?;
-    let disks = [find_disk(&mut guest, 16)?, find_disk(&mut guest, 17)?];
+    let disks = [find_disk(&mut guest, 16)?, find_disk(&mut guest, 17)?, find_disk(&mut guest, 18)?];
     let inject = |fault| pool.hosts().iter().try_for_each(|host| host.inject(fault).map(drop));
     guest.run("sync")?;
     inject("disk sync-delay 700")?;
@@ -192,4 +197,28 @@ fn hot_plugged_devices_migrate_and_can_be_unplugged() -> Result<()> {
     wait_for(PATIENCE, "the agent answers", || Ok(pool.vm(VM)?["guest"]["agent"] == "connected"))?;
     assert_eq!(poolctl(&pool, "vm snapshot guest moved")?["frozen"], true);
     guest.run("touch /thawed && sync && ! dmesg | grep -E 'WARNING:|BUG:|nobody cared'").map(drop)
+}
+
+#[test]
+#[ignore = "boots Debian on an emulated CPU: `cargo xtask test --long`"]
+fn a_new_vm_gets_a_newer_machine_type_once_all_hosts_have_it() -> Result<()> {
+    let _turn = alone();
+    let pool = pool_with_vm("")?;
+    for (host, expected) in [("h1", "pc-q35-7.2"), ("h2", "pc-q35-7.2"), ("h3", "pc-q35-10.0")] {
+        upgrade_qemu(&pool, host)?;
+        assert_eq!(pool.vm(VM)?["pc"]["machine_type"], "pc-q35-7.2");
+        poolctl(&pool, "vm delete guest")?;
+        let vm = poolctl(
+            &pool,
+            "vm create guest --vcpus 1 --memory 512MiB --disk root --secure-boot --tpm --disk-model virtio-scsi --nic-model virtio",
+        )?;
+        assert_eq!(vm["pc"]["machine_type"], expected);
+    }
+    let mut guest = boot(&pool, "h1")?;
+    poolctl(&pool, &format!("vm set guest --add-net lan,mac={}", mac(0)))?;
+    check_nic(&mut guest, &mac(0), "virtio_net")?;
+    migrate(&pool, "h2")?;
+    check_nic(&mut guest, &mac(0), "virtio_net")?;
+    restarted_by(&pool, || guest.type_line("date -s 2035-06-01; hwclock -uw; reboot"))?;
+    log_in(&pool)?.run("grep ^2035 /sys/class/rtc/rtc0/date").map(drop)
 }

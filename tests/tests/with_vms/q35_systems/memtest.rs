@@ -1,6 +1,6 @@
 //! memtest86+ checks the guest's memory while the VM migrates, also between versions of QEMU.
 
-use super::support::{VM, import, migrate, poolctl, start_pool};
+use super::support::{VM, import, migrate, poolctl, start_pool, upgrade_qemu};
 use anyhow::{Context as _, Result, ensure};
 use std::fs;
 use tests::wait::{PATIENCE, wait_for};
@@ -38,15 +38,9 @@ fn check_progress(console: &Follower) -> Result<()> {
 #[ignore = "ten migrations of a busy emulated guest: `cargo xtask test --long`"]
 fn memtest_finds_no_error_during_ten_migrations_between_two_qemu_versions() -> Result<()> {
     let _turn = alone();
-    let (cd, qemu) = (systems::build("memtest")?.join("memtest.iso"), systems::newer_qemu()?);
+    let cd = systems::build("memtest")?.join("memtest.iso");
     let pool = start_pool()?;
-    pool.host_named(NEWER)?.configure("qemu", qemu.to_string_lossy())?;
-    pool.host_named(NEWER)?.restart_daemon()?;
-    wait_for(PATIENCE, "the host reports QEMU 10", || {
-        let host = pool.json(&["host", "show", NEWER])?;
-        ensure!(host["qemu"]["version"].as_str().is_some_and(|it| it.starts_with("10.")), "{host}");
-        Ok(host["state"] == "up")
-    })?;
+    upgrade_qemu(&pool, NEWER)?;
     import(&pool, "image", "memtest", &cd)?;
     poolctl(&pool, "vm create guest --cdrom memtest --vcpus 1 --memory 64MiB --net lan --disk-size 16MiB")?;
     pool.start_vm(VM, Some("h1"))?;
@@ -56,7 +50,7 @@ fn memtest_finds_no_error_during_ten_migrations_between_two_qemu_versions() -> R
         migrate(&pool, target)?;
         let processes = pool.vm_process(VM)?.process.family();
         let mut programs = processes.iter().filter_map(|process| process.arguments().into_iter().next());
-        let newer = fs::canonicalize(&qemu)?;
+        let newer = fs::canonicalize(systems::newer_qemu()?)?;
         assert_eq!(programs.any(|program| newer == program), target == NEWER);
         check_progress(&console).with_context(|| format!("after the migration to {target}"))?;
     }

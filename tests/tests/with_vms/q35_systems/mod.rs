@@ -3,6 +3,7 @@
 mod backup;
 mod debian;
 mod devices;
+mod imported;
 mod installer;
 mod memtest;
 mod secure_boot;

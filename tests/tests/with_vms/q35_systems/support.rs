@@ -4,7 +4,7 @@ use anyhow::{Context as _, Result, ensure};
 use serde_json::Value;
 use std::path::Path;
 use std::time::Duration;
-use tests::wait::wait_for;
+use tests::wait::{PATIENCE, wait_for};
 use tests::{Injection, Network, Pool};
 
 /// Name of each test's only VM.
@@ -45,5 +45,16 @@ pub fn restarted_by(pool: &Pool, cause: impl FnOnce() -> Result<()>) -> Result<(
     wait_for(Duration::from_secs(300), "the VM restarts", || {
         let vm = pool.vm(VM)?;
         Ok(vm["epoch"] != epoch && vm["state"] == "running")
+    })
+}
+
+/// Gives a host the QEMU from Debian's backports.
+pub fn upgrade_qemu(pool: &Pool, name: &str) -> Result<()> {
+    pool.host_named(name)?.configure("qemu", tests::debian::systems::newer_qemu()?.to_string_lossy())?;
+    pool.host_named(name)?.restart_daemon()?;
+    wait_for(PATIENCE, "the host reports QEMU 10", || {
+        let host = pool.json(&["host", "show", name])?;
+        ensure!(host["qemu"]["version"].as_str().is_some_and(|it| it.starts_with("10.")), "{host}");
+        Ok(host["state"] == "up")
     })
 }

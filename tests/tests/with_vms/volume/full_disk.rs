@@ -145,6 +145,11 @@ fn check_pause_without_space(pool: &Pool, machine: Option<&str>) -> Result<()> {
         })
     };
     has_space(false)?;
+    if machine.is_some() {
+        let output =
+            pool.poolctl(&["console", "screenshot", "web", &pool.dir().join("web.png").to_string_lossy()])?;
+        assert!(output.stderr.contains("no free space"), "{output:?}");
+    }
     // A volume import also fails, with an error that names the lack of space.
     let file = pool.dir().join("large.img");
     fs::write(&file, vec![0x5A; 96 << 20])?;

@@ -62,6 +62,38 @@ fn a_pulled_image_has_the_files_that_umoci_unpacks() -> Result<()> {
 }
 
 #[test]
+fn a_limited_role_pulls_only_with_logins_that_are_shared_with_it() -> Result<()> {
+    let _turn = in_turn();
+    let lab = Lab::start(1)?;
+    let registry = Registry::start(Ipv4Addr::LOCALHOST.into(), Access::Password)?;
+    let (host, ca, password) = (registry.address, registry.file("cert.pem"), registry.file("password"));
+    let add = format!(
+        "registry add {host} --ca-file {} --user ann --password-file {}",
+        ca.display(),
+        password.display()
+    );
+    let pull = format!("container pull {} --config bob.toml", push(&lab, &registry, "one", &[])?);
+    lab.run("user create bob --role operator --selector team=shop --out bob.toml")?;
+    let share = |with| format!("registry share {host} {with}");
+    for (command, is_shared) in [
+        (add.clone(), false),
+        (share("team=other"), false),
+        (share("team=shop"), true),
+        (add, true),
+        (share("none"), false),
+        (share("all"), true),
+    ] {
+        lab.run(&command)?;
+        if is_shared {
+            lab.run(&pull)?;
+        } else {
+            lab.refused(&pull, "needs a user and password")?;
+        }
+    }
+    Ok(())
+}
+
+#[test]
 fn concurrent_pulls_make_one_version_and_updates_follow_the_tag() -> Result<()> {
     let _turn = in_turn();
     let lab = Lab::start(2)?;

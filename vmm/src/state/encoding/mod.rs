@@ -28,7 +28,8 @@ const MAGIC: &[u8; 7] = b"vmstate";
 
 /// Maximum size of an encoded VM state. It covers 64 vCPUs at 20 KiB each, the devices and 1 MiB of console output,
 /// with ample margin.
-pub const STATE_BYTES_MAX: usize = 4 << 20;
+/// The full connection tables of eight NICs add 6 MiB.
+pub const STATE_BYTES_MAX: usize = 7 << 20;
 
 /// Maximum number of unknown fields that an error message names.
 const UNKNOWN_NAMED_MAX: usize = 3;

@@ -5,7 +5,7 @@
 //!                               └─▶ dhcp ─┐
 //!  guest ◀── receive queue ◀──────────────┴── tap ◀── bridge
 //! ```
-//! - The anti-spoofing [`guard`], the [`dhcp`] server and address [`snooping`] come from the crate [`guest_net`].
+//! - The anti-spoofing guard, the firewall, the [`dhcp`] server and address [`snooping`] come from the crate [`guest_net`].
 //! - [`queues`]: copies frames from and to guest memory. [`Tap`]: the host side.
 //!
 //! Checksums and segmentation are offloaded as far as both ends agree, so between two guests on one host they are never
@@ -28,7 +28,7 @@ use super::rings::Rings;
 use super::state::{DeviceState, NetState};
 use crate::memory::GuestRam;
 use guest_io::tap::{HEADER_BYTES, Received};
-use guest_net::guard::{self, Verdict};
+use guest_net::guard::Verdict;
 use guest_net::snooping::{self, LearnedAddresses};
 use guest_net::{LinkState, NetConfig, dhcp, frame};
 use queues::{FRAME_BYTES_MAX, QueueError, RxOutcome, Signal, TxOutcome};
@@ -40,6 +40,7 @@ use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 use types::MacAddress;
+use types::traffic::Direction;
 use virtio_bindings::virtio_config::VIRTIO_F_VERSION_1;
 use virtio_bindings::virtio_ids::VIRTIO_ID_NET;
 use virtio_bindings::virtio_net::{
@@ -57,6 +58,8 @@ const BURST: usize = 64;
 /// Maximum number of queued DHCP replies. A guest that sends requests without reading replies gets no more.
 const REPLIES_MAX: usize = 4;
 
+/// Interval at which the worker retries while the rate limit holds frames back.
+const THROTTLE_INTERVAL: std::time::Duration = std::time::Duration::from_millis(5);
 /// Link-up bit of the configuration space. It is always set, because the link is down only while the guest is paused.
 const STATUS_LINK_UP: u16 = 1;
 
@@ -98,6 +101,8 @@ pub struct NetDevice {
     /// Eventfd that wakes the worker when the set of descriptors to poll changes.
     wake: EventFd,
     is_link_up: AtomicBool,
+    /// Whether the rate limit holds frames back, by [`Direction`].
+    throttled: [AtomicBool; 2],
     /// Number of threads waiting for the worker to release the `core` lock.
     waiting: AtomicU32,
     /// IP addresses learned from the guest's traffic. They have their own lock, because the worker thread rarely
@@ -129,7 +134,19 @@ impl NetDevice {
         let (core, heard) = (Mutex::new(core), Mutex::default());
         let (is_plugged, waiting) = (AtomicBool::new(false), AtomicU32::new(0));
         let mtu = AtomicU16::new(config.mtu.map_or(0, NonZeroU16::get));
-        Self { core, ram, interrupt, tap, config, mtu, wake, is_link_up: is_plugged, waiting, learned: heard }
+        Self {
+            core,
+            ram,
+            interrupt,
+            tap,
+            config,
+            mtu,
+            wake,
+            is_link_up: is_plugged,
+            waiting,
+            learned: heard,
+            throttled: Default::default(),
+        }
     }
 
     /// Returns the NIC's frame counters.
@@ -154,6 +171,12 @@ impl NetDevice {
 
     fn is_link_up(&self) -> bool {
         self.is_link_up.load(Ordering::SeqCst)
+    }
+
+    fn must_wait(&self, direction: Direction) -> bool {
+        let is_throttled = !self.config.filter.delay(direction).is_zero();
+        self.throttled[direction as usize].store(is_throttled, Ordering::Relaxed);
+        is_throttled || !self.is_link_up()
     }
 
     fn mtu(&self) -> Option<NonZeroU16> {
@@ -223,7 +246,7 @@ impl DataPath<'_> {
     fn transmit(&mut self, queue: &mut Queue, signal: &mut Signal) -> Result<PassOutcome, QueueError> {
         let mut frame = Vec::new();
         for count in 0..BURST {
-            if !self.device.is_link_up() {
+            if self.device.must_wait(Direction::Out) {
                 return Ok(PassOutcome::Idle);
             }
             match queues::take(queue, &self.device.ram, &mut frame, signal)? {
@@ -239,7 +262,7 @@ impl DataPath<'_> {
 
     fn send(&mut self, frame: &[u8]) {
         let device = self.device;
-        match guard::judge(&frame[HEADER_BYTES..], device.config.identity()) {
+        match device.config.judge(&frame[HEADER_BYTES..]) {
             Verdict::Pass => match device.tap.send(frame) {
                 Ok(()) => {
                     self.counters.sent += 1;
@@ -260,7 +283,7 @@ impl DataPath<'_> {
                 }
             }
             Verdict::Drop(reason) => {
-                tracing::debug!(reason, "the guard dropped a guest's frame");
+                tracing::debug!(?reason, "the guard dropped a guest's frame");
                 self.counters.refused += 1;
             }
         }
@@ -270,7 +293,7 @@ impl DataPath<'_> {
     fn receive(&mut self, queue: &mut Queue, signal: &mut Signal) -> Result<PassOutcome, QueueError> {
         let merge = self.features & 1 << VIRTIO_NET_F_MRG_RXBUF != 0;
         for count in 0..BURST {
-            if !self.device.is_link_up() {
+            if self.device.must_wait(Direction::In) {
                 return Ok(PassOutcome::Idle);
             }
             let Some(len) = self.waiting.or_else(|| self.next_frame()) else {
@@ -278,8 +301,7 @@ impl DataPath<'_> {
                 return Ok(if count > 0 { PassOutcome::Worked } else { PassOutcome::Idle });
             };
             let frame = &mut self.buffer[..len];
-            if !self.device.config.accepts(&frame[HEADER_BYTES..]) {
-                *self.waiting = None;
+            if self.waiting.is_none() && !self.device.config.accepts(&frame[HEADER_BYTES..]) {
                 continue;
             }
             match queues::deliver(queue, &self.device.ram, frame, merge, signal)? {
@@ -414,9 +436,14 @@ impl VirtioDevice for NetDevice {
 
     fn poll_fd(&self) -> Option<RawFd> {
         let mut core = self.core();
-        let listens = self.is_link_up() && !core.starved && !core.tap_is_gone;
+        let is_throttled = self.throttled[Direction::In as usize].load(Ordering::Relaxed);
+        let listens = self.is_link_up() && !is_throttled && !core.starved && !core.tap_is_gone;
         let usable = core.rings.usable::<2>().is_some();
         (listens && usable).then(|| self.tap.as_fd().as_raw_fd())
+    }
+
+    fn poll_interval(&self) -> Option<std::time::Duration> {
+        self.throttled.iter().any(|it| it.load(Ordering::Relaxed)).then_some(THROTTLE_INTERVAL)
     }
 
     fn quiesce(&self) {
@@ -436,6 +463,9 @@ impl VirtioDevice for NetDevice {
 
     fn save(&self) -> DeviceState {
         let nic = NetState { mac: self.config.mac };
+        if let Some(connections) = self.config.filter.save() {
+            return DeviceState::NetWithFirewall { nic, mtu: self.mtu(), connections: connections.into() };
+        }
         match self.mtu() {
             Some(mtu) => DeviceState::NetWithMtu { nic, mtu },
             None => DeviceState::Net(nic),
@@ -446,6 +476,13 @@ impl VirtioDevice for NetDevice {
         let (nic, mtu) = match state {
             DeviceState::Net(nic) => (nic, 0),
             DeviceState::NetWithMtu { nic, mtu } => (nic, mtu.get()),
+            DeviceState::NetWithFirewall { nic, mtu, connections } => {
+                self.config
+                    .filter
+                    .restore(connections)
+                    .map_err(|_| "the NIC's connection table is invalid")?;
+                (nic, mtu.map_or(0, NonZeroU16::get))
+            }
             _ => return Err("it is a NIC here".to_owned()),
         };
         if nic.mac != self.config.mac {
@@ -482,11 +519,11 @@ impl VirtioDevice for NetDevice {
         if !self.is_link_up() {
             return;
         }
-        let identity = self.config.identity();
-        for frame in frame::announcements(identity.mac, identity.ip) {
+
+        for frame in frame::announcements(self.config.mac, self.config.ip()) {
             let whole = [&[0; HEADER_BYTES][..], &frame].concat();
             if let Err(error) = self.tap.send(&whole) {
-                tracing::warn!(%error, mac = %identity.mac, "the NIC can't announce its address");
+                tracing::warn!(%error, mac = %self.config.mac, "the NIC can't announce its address");
             }
         }
     }

@@ -80,7 +80,6 @@ fn seconds<T>(work: impl FnOnce() -> Result<T>) -> Result<f64> {
 }
 
 /// Measures each contender [`RUNS`] times, and returns their medians.
-fn medians<const N: usize>(mut run: impl FnMut() -> Result<[f64; N]>) -> Result<[f64; N]> {
-    let runs = (0..RUNS).map(|_| run().inspect(|it| println!("{it:.2?}"))).collect::<Result<Vec<_>>>()?;
-    Ok(std::array::from_fn(|at| super::report::quantile(runs.iter().map(|run| run[at]).collect(), 0.5)))
+fn medians<const N: usize>(run: impl FnMut() -> Result<[f64; N]>) -> Result<[f64; N]> {
+    super::report::medians(RUNS, run)
 }

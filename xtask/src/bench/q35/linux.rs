@@ -15,10 +15,10 @@ use std::time::Instant;
 
 const VM: &str = "iperf";
 /// The first address of the pool's network, and the address of the plain guest.
-const ADDRESSES: [&str; 2] = ["10.7.0.2", "10.8.0.2"];
+pub const ADDRESSES: [&str; 2] = ["10.7.0.2", "10.8.0.2"];
 const READY: &str = "Server listening";
 
-fn cmdline(address: &str) -> String {
+pub fn cmdline(address: &str) -> String {
     format!("console=ttyS0 quiet no_timer_check address={address}")
 }
 
@@ -27,7 +27,7 @@ pub(super) fn measure(pool: &Pool, machine: Machine, options: &Options) -> Resul
     let (files, (namespace, _)) = (systems::build("iperf")?, pool.namespaces(0)?);
     create_vm(pool, machine, &files)?;
     create_tap(&namespace)?;
-    let [ours, theirs] = medians(options, || {
+    let [ours, theirs] = medians(options.pairs as usize, || {
         let begun = Instant::now();
         start_in_pool(pool)?;
         let ours = begun.elapsed();
@@ -41,7 +41,8 @@ pub(super) fn measure(pool: &Pool, machine: Machine, options: &Options) -> Resul
     let _plain = start_plain(pool, &namespace, machine, &files)?;
     let row = |direction: &str, flags: &[&str]| -> Result<ComparisonRow> {
         let run = |address| mbit_per_s(&namespace, address, flags);
-        let [ours, theirs] = medians(options, || Ok([run(ADDRESSES[0])?, run(ADDRESSES[1])?]))?;
+        let [ours, theirs] =
+            medians(options.pairs as usize, || Ok([run(ADDRESSES[0])?, run(ADDRESSES[1])?]))?;
         Ok(ComparisonRow {
             what: format!("TCP {direction} the guest; goal: ≥ 0.9"),
             ours: format!("{ours:.0} Mbit/s"),
@@ -71,7 +72,7 @@ fn start_in_pool(pool: &Pool) -> Result<()> {
     wait_for(PATIENCE, "Linux boots; a slow nested KVM needs --tcg", || Ok(console.text().contains(READY)))
 }
 
-fn create_tap(namespace: &str) -> Result<()> {
+pub fn create_tap(namespace: &str) -> Result<()> {
     for line in [
         "link add plain up type bridge",
         "address add 10.8.0.1/24 dev plain",
@@ -83,7 +84,7 @@ fn create_tap(namespace: &str) -> Result<()> {
     Ok(())
 }
 
-fn start_plain(pool: &Pool, namespace: &str, machine: Machine, files: &Path) -> Result<Running> {
+pub fn start_plain(pool: &Pool, namespace: &str, machine: Machine, files: &Path) -> Result<Running> {
     let console = pool.dir().join("iperf.console");
     std::fs::write(&console, "")?;
     let mut command = in_namespace(namespace, Path::new("qemu-system-x86_64"));
@@ -99,7 +100,7 @@ fn start_plain(pool: &Pool, namespace: &str, machine: Machine, files: &Path) -> 
     Ok(qemu)
 }
 
-fn mbit_per_s(namespace: &str, address: &str, flags: &[&str]) -> Result<f64> {
+pub fn mbit_per_s(namespace: &str, address: &str, flags: &[&str]) -> Result<f64> {
     let mut client = in_namespace(namespace, Path::new("iperf3"));
     client.args(["--client", address, "--time", "2", "--json"]).args(flags);
     let report: Value = serde_json::from_str(&output::run(&mut client, PATIENCE)?.ok()?.stdout)?;

@@ -1,13 +1,13 @@
 //! `cargo xtask bench q35`: a q35 VM in a pool, compared with plain QEMU that has the same guest and devices.
 
-mod linux;
+pub mod linux;
 
 use super::comparison::{self, ComparisonRow};
 use super::guest::{GuestSpec, Machine, TARGET_MEMORY_BYTES, WalkProgress};
 use super::migrate::GuestFiles;
 use super::migrate::testbed::Testbed;
 use super::qemu::{self, Mode};
-use super::report::quantile;
+use super::report::medians;
 use super::{Environment, disk};
 use crate::machine;
 use ::tests::vms::PROBE_IMAGE;
@@ -18,7 +18,7 @@ use std::fs;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const PATIENCE: Duration = Duration::from_secs(300);
 
 /// Kernel command line of the guest whose boot is measured.
 const BOOT_CMDLINE: &str = "wss=4K disk=0";
@@ -43,7 +43,7 @@ pub fn run(options: &Options, environment: &Environment) -> Result<()> {
     let mut testbed = Testbed::prepare(environment, &guest, 3)?;
     let mut rows = vec![boot(&testbed.pool, &guest, options)?];
     rows.extend(reads(&testbed.pool, &guest, options)?);
-    let [total, tls_total, downtime, tcp_downtime] = medians(options, || {
+    let [total, tls_total, downtime, tcp_downtime] = medians(options.pairs as usize, || {
         testbed.boot(&guest)?;
         let speed = WalkProgress::speed(testbed.pid()?)?;
         environment.memory.prepare(TARGET_MEMORY_BYTES)?;
@@ -65,15 +65,6 @@ pub fn run(options: &Options, environment: &Environment) -> Result<()> {
     linux
 }
 
-/// Repeats `measure` and returns the median of each of its results.
-fn medians<const N: usize>(
-    options: &Options,
-    mut measure: impl FnMut() -> Result<[f64; N]>,
-) -> Result<[f64; N]> {
-    let runs = (0..options.pairs).map(|_| measure()).collect::<Result<Vec<_>>>()?;
-    Ok(std::array::from_fn(|at| quantile(runs.iter().map(|run| run[at]).collect(), 0.5)))
-}
-
 /// Starts the probe guest in plain QEMU, with 64 MiB of memory.
 fn start_plain(guest: &GuestSpec<'_>, cmdline: &str, more: &[&str]) -> Result<Running> {
     let mut command = Command::new("qemu-system-x86_64");
@@ -86,7 +77,7 @@ fn start_plain(guest: &GuestSpec<'_>, cmdline: &str, more: &[&str]) -> Result<Ru
 fn boot(pool: &Pool, guest: &GuestSpec<'_>, options: &Options) -> Result<ComparisonRow> {
     let create = ["vm", "create", "booted", "--vcpus", "1", "--memory", "64MiB", "--kernel", PROBE_IMAGE];
     pool.json(&[&create[..], &["--cmdline", BOOT_CMDLINE], guest.machine.create_options()].concat())?;
-    let [ours, theirs] = medians(options, || {
+    let [ours, theirs] = medians(options.pairs as usize, || {
         let begun = Instant::now();
         pool.json(&["vm", "start", "booted", "--host", "h1"])?;
         WalkProgress::wait(super::guest::hypervisor_pid(pool, "booted")?, 0)?;
@@ -104,7 +95,7 @@ fn boot(pool: &Pool, guest: &GuestSpec<'_>, options: &Options) -> Result<Compari
 fn reads(pool: &Pool, guest: &GuestSpec<'_>, options: &Options) -> Result<[ComparisonRow; 2]> {
     disk::create_filled_volume(pool)?;
     fs::File::open(guest.initrd)?.sync_all()?;
-    let [ours, direct, cached] = medians(options, || {
+    let [ours, direct, cached] = medians(options.pairs as usize, || {
         let ours = disk::from_guest(pool, disk::Job::Read, guest.machine)?;
         Ok([
             ours,

@@ -6,14 +6,17 @@ use crate::{
         apply::{
             schema::{CONTENTS, FILES, IMAGE, MOUNTS},
             settings::Settings,
-            step::Step,
+            step::{Action, Step},
         },
         container::{pull::Policy, source::Source},
     },
     failure::Failure,
+    output::warning,
     session::Session,
 };
-use proto::v1::{self, container_service_client::ContainerServiceClient};
+use proto::v1::{
+    self, container_service_client::ContainerServiceClient, secret_service_client::SecretServiceClient,
+};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
@@ -80,4 +83,19 @@ pub async fn update(step: &Step, wanted: &Settings, session: &Session) -> Result
         undo: false,
     };
     call!(session.client, ContainerServiceClient, update, request).await.map(Some)
+}
+
+pub async fn store_secret(step: &Step, session: &Session) -> Result<(), Failure> {
+    let request = v1::CreateSecretRequest {
+        meta: new_meta(),
+        name: step.name.clone(),
+        content: step.manifest.as_ref().map(|it| it.secret.clone()).unwrap_or_default(),
+        replace: step.action == Action::Change,
+        metadata: None,
+    };
+    let v1::Secret { name, vms, .. } = call!(session.client, SecretServiceClient, create, request).await?;
+    if !vms.is_empty() {
+        warning(&format!("secret {name} takes effect with `poolctl container restart {}`", vms.join(" ")));
+    }
+    Ok(())
 }

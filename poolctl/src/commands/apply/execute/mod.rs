@@ -2,6 +2,7 @@
 
 mod container;
 mod objects;
+mod readiness;
 mod vm;
 
 use super::{
@@ -9,7 +10,6 @@ use super::{
     step::{Action, Outcome, Phase, Step},
 };
 use crate::{
-    commands::container::startup,
     failure::{Exit, Failure},
     session::Session,
     wait,
@@ -46,7 +46,7 @@ pub async fn run(steps: &mut [Step], session: &mut Session) -> Vec<Failure> {
                 None => wait::task(&session.client, task, &object, &format!("waiting for {object}")).await,
             };
             if result.is_ok() && step.boots_container() {
-                result = startup::wait(&step.name, &session.client).await.map(drop);
+                result = readiness::wait_for_process(step, &session.client).await;
             }
             if result.is_ok() && step.action == Action::Stop {
                 vm::warn_of_power_cut(&step.name, &session.client).await;
@@ -78,6 +78,7 @@ fn end(step: &mut Step, outcome: Outcome, session: &mut Session) {
 async fn begin(step: &Step, session: &Session) -> Result<Option<v1::Task>, Failure> {
     let Step { name, current, .. } = step;
     let client = &session.client;
+    readiness::wait_for_dependencies(step, client).await?;
     let wanted = match (step.action, &step.manifest) {
         (Action::Start, _) => return vm::start(name, client).await,
         (Action::Stop, _) => return vm::stop(name, client).await.map(Some),
@@ -97,6 +98,8 @@ async fn begin(step: &Step, session: &Session) -> Result<Option<v1::Task>, Failu
         (Kind::Volume, Action::Create) => objects::create_volume(name, wanted, client).await,
         (Kind::Volume, _) => objects::change_volume(name, current, wanted, client).await,
         (Kind::Network, _) => objects::network(step, wanted, client).await,
+        (Kind::Firewall, _) => objects::firewall(step, wanted, client).await,
+        (Kind::Secret, _) => container::store_secret(step, session).await,
         (Kind::Group, _) => objects::group(step, wanted, client).await,
         (Kind::BackupPlan, _) => objects::backup_plan(step, wanted, client).await,
     }

@@ -1,4 +1,4 @@
-//! The calls for metadata, volumes, networks, groups and backup plans.
+//! The calls for metadata, volumes, networks, rule sets, groups and backup plans.
 
 use crate::{
     client::{Client, call, new_meta},
@@ -16,6 +16,7 @@ use proto::{
     labels::Labels,
     v1::{
         self, backup_plan_service_client::BackupPlanServiceClient as Plans,
+        firewall_service_client::FirewallServiceClient as Firewalls,
         group_service_client::GroupServiceClient as Groups, metadata_service_client::MetadataServiceClient,
         network_service_client::NetworkServiceClient as Networks, set_metadata_request::Object,
         vm_service_client::VmServiceClient as Vms, volume_service_client::VolumeServiceClient as Volumes,
@@ -108,7 +109,29 @@ pub async fn resize(volume: &str, size_bytes: u64, client: &Client) -> Result<()
     call!(client, Volumes, resize, request).await.map(drop)
 }
 
+/// Returns the settings of a private network that a step changes.
+fn private_settings(step: &Step, wanted: &Settings) -> Option<v1::PrivateNetworkSettings> {
+    let (after, changes) = (step.current.with(wanted), |key: &str| wanted.changes(&step.current, key));
+    let mut settings = v1::PrivateNetworkSettings {
+        plain: wanted.given("plain").filter(|_| changes("plain")),
+        router_host: wanted.given("router_host").filter(|_| changes("router_host")),
+        ipv6_prefix: wanted.given("ipv6_prefix").filter(|_| changes("ipv6_prefix")),
+        ..Default::default()
+    };
+    if ["exit", "exit_ip", "exit_gateway"].into_iter().any(changes) {
+        // The addresses on one exit network mean nothing on another.
+        let source = if changes("exit") { wanted } else { &after };
+        settings.exit = source.given("exit");
+        settings.exit_ip = source.get("exit_ip");
+        settings.exit_gateway = source.get("exit_gateway");
+    }
+    (changes("private") || settings != v1::PrivateNetworkSettings::default()).then_some(settings)
+}
+
 pub async fn network(step: &Step, wanted: &Settings, client: &Client) -> Result<(), Failure> {
+    // `routed` follows from `ipv6_prefix`.
+    let ipv6 = wanted.given::<String>("ipv6").filter(|mode| mode != "routed");
+    let private = private_settings(step, wanted);
     let network = if step.action == Action::Create {
         let request = v1::CreateNetworkRequest {
             meta: new_meta(),
@@ -122,7 +145,8 @@ pub async fn network(step: &Step, wanted: &Settings, client: &Client) -> Result<
             dns: wanted.get("dns"),
             range: wanted.get("range"),
             excluded: wanted.get("excluded"),
-            ipv6: wanted.get("ipv6"),
+            ipv6: ipv6.unwrap_or_default(),
+            private,
             open: wanted.get("open"),
         };
         call!(client, Networks, create, request).await?
@@ -140,7 +164,8 @@ pub async fn network(step: &Step, wanted: &Settings, client: &Client) -> Result<
             dns: wanted.given("dns").map(|servers| v1::NameServers { servers }),
             range: wanted.given("range"),
             excluded: ranges("excluded"),
-            ipv6: wanted.given("ipv6"),
+            ipv6: ipv6.filter(|_| !step.current.has("private") || wanted.changes(&step.current, "ipv6")),
+            private,
             // Even an empty list would isolate a network of an earlier release.
             open: ranges("open").filter(|_| wanted.changes(&step.current, "open")),
         };
@@ -148,6 +173,29 @@ pub async fn network(step: &Step, wanted: &Settings, client: &Client) -> Result<
     };
     warn(&network);
     Ok(())
+}
+
+pub async fn firewall(step: &Step, wanted: &Settings, client: &Client) -> Result<(), Failure> {
+    let (meta, name) = (new_meta(), step.name.clone());
+    if step.action == Action::Create {
+        let request = v1::CreateFirewallRequest {
+            meta,
+            name,
+            inbound: wanted.get("inbound"),
+            outbound: wanted.get("outbound"),
+            selector: wanted.get("selector"),
+        };
+        return call!(client, Firewalls, create, request).await.map(drop);
+    }
+    let rules = |key| wanted.given(key).map(|rules| v1::FirewallRules { rules });
+    let request = v1::SetFirewallRequest {
+        meta,
+        name,
+        inbound: rules("inbound"),
+        outbound: rules("outbound"),
+        selector: wanted.given("selector"),
+    };
+    call!(client, Firewalls, set, request).await.map(drop)
 }
 
 pub async fn group(step: &Step, wanted: &Settings, client: &Client) -> Result<(), Failure> {
@@ -222,6 +270,11 @@ pub async fn delete(step: &Step, client: &Client) -> Result<(), Failure> {
         Kind::Volume => {
             call!(client, Volumes, delete, v1::DeleteVolumeRequest { meta, volume: name }).await.map(drop)
         }
+        Kind::Firewall => {
+            call!(client, Firewalls, delete, v1::DeleteFirewallRequest { meta, name }).await.map(drop)
+        }
+        // Secrets are never pruned.
+        Kind::Secret => Ok(()),
         Kind::Vm => call!(client, Vms, delete, v1::VmChangeRequest { meta, vm: name }).await.map(drop),
         Kind::Group => {
             call!(client, Groups, delete, v1::DeleteGroupRequest { meta, group: name }).await.map(drop)

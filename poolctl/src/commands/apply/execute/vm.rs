@@ -9,8 +9,8 @@ use crate::{
     commands::{
         apply::{
             current::{Current, if_permitted},
-            schema::{IMAGE, METADATA},
-            settings::{Nic, Settings, list_edits},
+            schema::{IMAGE, Kind, METADATA},
+            settings::{NicSettings, Settings, list_edits},
             step::{Phase, Step},
         },
         vm::{cloud_init::nic_warning, create::INSPECTION_LIMIT},
@@ -29,8 +29,26 @@ use proto::{
     },
 };
 
-fn nics(nics: &[Nic]) -> Vec<v1::Nic> {
-    nics.iter().cloned().map(|Nic { network, mac }| v1::Nic { network, mac, ..v1::Nic::default() }).collect()
+fn nics(nics: &[NicSettings]) -> Vec<v1::Nic> {
+    let message = |it: &NicSettings| v1::Nic {
+        network: it.nic.network.clone(),
+        mac: it.nic.mac.clone(),
+        ip: it.ip.clone(),
+        options: (!it.options.is_empty()).then(|| it.options()),
+        ..Default::default()
+    };
+    nics.iter().map(message).collect()
+}
+
+/// Returns the changes to the NICs that stay plugged.
+fn nic_changes(present: &[NicSettings], kept: &[NicSettings]) -> Vec<v1::NicChange> {
+    let change = |it: &NicSettings| v1::NicChange {
+        nic: it.nic.mac.clone(),
+        ip: it.ip.clone(),
+        options: Some(it.options()),
+        ..Default::default()
+    };
+    kept.iter().filter(|nic| !present.contains(nic)).map(change).collect()
 }
 
 fn spec(wanted: &Settings) -> v1::VmSpec {
@@ -51,6 +69,10 @@ fn spec(wanted: &Settings) -> v1::VmSpec {
         firmware_image: wanted.given("pc.firmware_image"),
         uuid: wanted.given("pc.uuid"),
         efi_loader: wanted.given("pc.efi_loader"),
+        cpu_model: wanted.given("pc.cpu_model"),
+        serial_number: wanted.given("pc.serial_number"),
+        update_keys: wanted.given("pc.update_keys"),
+        nic_names: wanted.given("pc.nic_names"),
         disk_profile: wanted.given("pc.disk_profile"),
         firmware_volume: wanted.get("pc.firmware_volume"),
     };
@@ -60,7 +82,8 @@ fn spec(wanted: &Settings) -> v1::VmSpec {
         memory_bytes: wanted.given("memory_bytes"),
         memory_max_bytes: wanted.given("memory_max_bytes"),
         disks: wanted.get("disks"),
-        nics: nics(&wanted.nics()),
+        nics: nics(&wanted.nic_settings()),
+        firewall: wanted.has("firewall").then(|| v1::Names { names: wanted.names("firewall") }),
         kernel: wanted.given("kernel"),
         initrd: wanted.given("initrd"),
         cmdline: wanted.given("cmdline"),
@@ -88,7 +111,10 @@ fn changes_spec(step: &Step) -> bool {
 
 /// Lets the pool validate a VM's settings, by planning a VM without the devices, which may not exist yet.
 pub async fn rehearse(step: &Step, current: &Current, client: &Client) -> Result<Option<Failure>, Failure> {
-    let Some(manifest) = step.manifest.as_ref().filter(|_| step.phase == Phase::Vms && changes_spec(step))
+    let Some(manifest) = step
+        .manifest
+        .as_ref()
+        .filter(|_| step.kind == Kind::Vm && step.phase != Phase::Release && changes_spec(step))
     else {
         return Ok(None);
     };
@@ -106,6 +132,7 @@ pub async fn rehearse(step: &Step, current: &Current, client: &Client) -> Result
     for key in [
         "disks",
         "nics",
+        "firewall",
         "kernel",
         "initrd",
         "pc.cdroms",
@@ -139,7 +166,7 @@ pub async fn create(name: &str, wanted: &Settings, session: &Session) -> Result<
         let request =
             v1::CreateVmRequest { meta, name, spec, metadata, disk_size_bytes, ..Default::default() };
         let vm = call!(client, Vms, create, request, within INSPECTION_LIMIT).await?;
-        vm.notes.iter().for_each(|note| warning(&format!("{object}: {note}")));
+        crate::commands::vm::pc::warn_of_notes(&vm);
         return Ok(());
     };
     let request = v1::CreateVmFromTemplateRequest {
@@ -169,12 +196,22 @@ pub async fn change(step: &Step, wanted: &Settings, client: &Client) -> Result<(
     if changes_spec(step) {
         let (remove_disks, add_disks) = list_edits(&current.names("disks"), &disks);
         let (remove_nics, add_nics) = list_edits(&current.nics(), &wanted_nics);
+        let all_nics = after.nic_settings();
+        let (kept_nics, add_nics) = all_nics.split_at(all_nics.len().saturating_sub(add_nics.len()));
+        let firewall =
+            wanted.changes(current, "firewall").then(|| v1::Names { names: wanted.names("firewall") });
         let keys = wanted.given("seed.ssh_keys").filter(|_| wanted.changes(current, "seed.ssh_keys"));
         let request = v1::SetVmRequest {
             meta: new_meta(),
             vm: name.clone(),
-            spec: Some(v1::VmSpec { disks: add_disks.to_vec(), nics: nics(add_nics), ..spec(wanted) }),
+            spec: Some(v1::VmSpec {
+                disks: add_disks.to_vec(),
+                nics: nics(add_nics),
+                firewall,
+                ..spec(wanted)
+            }),
             remove_disks,
+            change_nics: nic_changes(&current.nic_settings(), kept_nics),
             remove_nics: remove_nics.into_iter().map(|nic| nic.mac).collect(),
             eject: current.names("pc.cdroms").into_iter().filter(|image| !cdroms.contains(image)).collect(),
             seed: keys.map(|ssh_keys| v1::VmSeedChange { ssh_keys, ..Default::default() }),

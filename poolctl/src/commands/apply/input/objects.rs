@@ -9,7 +9,7 @@ use crate::{
         manifest::{Manifest, Overridden},
         place::Place,
         schema::{FILES, Kind, Type, is_chosen_by_pool, short},
-        settings::{Settings, is_blank},
+        settings::is_blank,
     },
     failure::Failure,
     output::API_VERSION,
@@ -17,10 +17,9 @@ use crate::{
 use clap::ValueEnum as _;
 use proto::units::name;
 use serde_json::json;
-use std::collections::BTreeMap;
 
 /// A printed network has its link type as its `kind`.
-const LINKS: [&str; 3] = ["bridge", "vlan", "nat"];
+const LINKS: [&str; 4] = ["bridge", "vlan", "nat", "private"];
 /// Prefix of the fields that are ignored, and so can hold anchors.
 const EXTENSION: &str = "x-";
 /// Maximum edit distance between an unknown field and the suggested one.
@@ -62,7 +61,9 @@ pub fn read(file: &str, node: &Node, listed: Option<Kind>, found: &mut dyn FnMut
     }
     let name = text(entries, "name");
     found(match (if word.is_empty() { listed } else { kind_named(word) }, name::check(name)) {
-        (None, _) => invalid("kind", "`kind` must be Vm, Volume, Network, Group or BackupPlan".to_owned()),
+        (None, _) => {
+            invalid("kind", "`kind` must be Vm, Volume, Network, Firewall, Group or BackupPlan".to_owned())
+        }
         (Some(kind), Err(error)) => invalid("name", format!("{} `{name}`: {error}", kind.word()))
             .map_err(|failure| failure.with_remedy(name::RULE)),
         (Some(kind), Ok(())) => object(kind, place, entries),
@@ -71,15 +72,10 @@ pub fn read(file: &str, node: &Node, listed: Option<Kind>, found: &mut dyn FnMut
 
 fn object(kind: Kind, place: Place, entries: &Entries) -> Result<Manifest, Failure> {
     let mut top = Manifest {
-        kind,
-        name: text(entries, "name").to_owned(),
-        place,
-        settings: Settings::default(),
-        lines: BTreeMap::new(),
-        overridden: Vec::new(),
         is_printed: ["id", "revision", "created_ms"].iter().any(|key| entries.contains_key(*key)),
         state: text(entries, "state").to_owned(),
         is_internal: matches!(text(entries, "content"), "template" | "memory" | "firmware"),
+        ..Manifest::new(kind, text(entries, "name"), place)
     };
     let mut manifest = top.clone();
     for (key, node) in entries {
@@ -108,7 +104,7 @@ fn object(kind: Kind, place: Place, entries: &Entries) -> Result<Manifest, Failu
     let link = text(entries, "kind");
     if LINKS.contains(&link) {
         for (key, blank) in
-            LINKS.into_iter().zip([json!(""), json!(0), json!(false)]).filter(|it| it.0 != link)
+            LINKS.into_iter().zip([json!(""), json!(0), json!(false), json!(false)]).filter(|it| it.0 != link)
         {
             manifest.require(
                 !manifest.settings.has(key),
@@ -118,6 +114,7 @@ fn object(kind: Kind, place: Place, entries: &Entries) -> Result<Manifest, Failu
             manifest.settings.set(key, blank);
         }
         manifest.settings.set_if_absent("nat", json!(true));
+        manifest.settings.set_if_absent("private", json!(true));
     }
     Ok(manifest)
 }
@@ -132,7 +129,8 @@ fn section(manifest: &mut Manifest, prefix: &str, node: &Node) -> Result<(), Fai
     }
 }
 
-fn field(manifest: &mut Manifest, written: &str, node: &Node) -> Result<(), Failure> {
+/// Validates a field, and adds it to a manifest.
+pub fn field(manifest: &mut Manifest, written: &str, node: &Node) -> Result<(), Failure> {
     let (kind, place) = (manifest.kind, manifest.place.at(node.line));
     // `seed`, `container` and `replicas` are settings or status fields, depending on their form.
     let is_seed = written == "seed" && !matches!(node.text(), Some("" | "read" | "unread"));
@@ -141,13 +139,10 @@ fn field(manifest: &mut Manifest, written: &str, node: &Node) -> Result<(), Fail
         return section(manifest, &format!("{written}."), node);
     }
     let object = format!("{} {}", kind.word(), manifest.name);
-    let ignore = |key: &str, line| {
-        if !manifest.is_printed && key != "state" {
-            place.at(line).warn(format!("{object}: `{key}` is a status field, and is ignored"));
-        }
-    };
     if kind.is_status(written) && !(written == "replicas" && node.text().is_some()) {
-        ignore(written, node.line);
+        if !manifest.is_printed && written != "state" {
+            place.warn(format!("{object}: `{written}` is a status field, and is ignored"));
+        }
         return Ok(());
     }
     let Some(&(key, of)) = kind.settings().iter().find(|(key, _)| written == *key || written == short(key))
@@ -161,11 +156,13 @@ fn field(manifest: &mut Manifest, written: &str, node: &Node) -> Result<(), Fail
     if is_absent || matches!((of, node.text()), (Type::Choice(_), Some(""))) {
         return Ok(());
     }
-    if key == "nics" {
-        node.items().iter().filter_map(|nic| nic.entries()?.get("ip")).for_each(|ip| ignore("ip", ip.line));
-    }
     let bad = |BadValue { line, cause }| place.at(line).invalid(format!("{object}: {written}: {cause}"));
-    manifest.settings.set(key, values::parse(of, node).map_err(bad)?);
+    let value = if key == "nics" && manifest.is_printed {
+        values::printed_nics(node)
+    } else {
+        values::parse(of, node)
+    };
+    manifest.settings.set(key, value.map_err(bad)?);
     // A pool prints modes in decimal.
     let modes = node
         .items()

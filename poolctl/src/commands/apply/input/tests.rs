@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 fn read(bytes: impl Into<Vec<u8>>) -> Input {
     let mut input = Input::default();
-    input.add_file("f", bytes.into());
+    input.add_file(Path::new("f"), bytes.into(), &|_, _| {});
     input
 }
 
@@ -90,6 +90,7 @@ fn the_schema_has_every_printed_field() {
     check(Kind::Vm, "container.process.", &json!(v1::ContainerProcess::default()));
     check(Kind::Volume, "", &json!(v1::Volume::default()));
     check(Kind::Network, "", &json!(v1::Network::default()));
+    check(Kind::Firewall, "", &json!(v1::Firewall::default()));
     check(Kind::Group, "", &json!(v1::Group::default()));
     check(Kind::BackupPlan, "", &json!(v1::BackupPlan::default()));
     check(Kind::BackupPlan, "", &json!(v1::BackupPlanSpec::default()));

@@ -5,6 +5,7 @@
 use super::events::{Event, Parser, SyntaxError, Token};
 use crate::{commands::apply::place::Place, failure::Failure};
 use serde::de::IgnoredAny;
+use serde_json::Value;
 use std::{collections::BTreeMap, rc::Rc};
 
 /// Maximum nesting depth, including aliases. A printed list has 7 levels.
@@ -34,6 +35,60 @@ pub struct Node {
 }
 
 impl Node {
+    /// Returns a value as if a file had it in one line.
+    pub fn from_json(value: &Value, line: usize) -> Self {
+        let content = match value {
+            Value::Array(items) => {
+                Content::List(items.iter().map(|item| Self::from_json(item, line)).collect())
+            }
+            Value::Object(entries) => Content::Map(Rc::new(
+                entries
+                    .iter()
+                    .map(|(key, value)| (key.as_str().into(), Self::from_json(value, line)))
+                    .collect(),
+            )),
+            Value::String(text) => Content::Scalar { text: text.as_str().into(), is_plain: false },
+            other => Content::Scalar { text: other.to_string().into(), is_plain: true },
+        };
+        Self { content, line, height: 0 }
+    }
+
+    /// Returns a copy with the text of each value replaced. A changed value counts as quoted.
+    pub fn with_texts(&self, replace: &mut dyn FnMut(&Self, &str) -> String) -> Self {
+        let content = match &self.content {
+            Content::Scalar { text, is_plain } => {
+                let new = replace(self, text);
+                Content::Scalar { is_plain: *is_plain && new == **text, text: new.into() }
+            }
+            Content::List(items) => {
+                Content::List(items.iter().map(|item| item.with_texts(replace)).collect())
+            }
+            Content::Map(entries) => Content::Map(Rc::new(
+                entries.iter().map(|(key, value)| (key.clone(), value.with_texts(replace))).collect(),
+            )),
+        };
+        Self { content, ..*self }
+    }
+
+    /// Returns the value of a key, unless it is null.
+    pub fn get(&self, key: &str) -> Option<&Self> {
+        self.entries()?.get(key).filter(|value| !value.is_null())
+    }
+
+    /// Returns the value of a key, or else this node.
+    pub fn or_self(&self, key: &str) -> &Self {
+        self.get(key).unwrap_or(self)
+    }
+
+    /// Returns the items under a key, which may be absent.
+    pub fn list(&self, key: &str) -> &[Self] {
+        self.get(key).map_or(&[], Self::items)
+    }
+
+    pub fn is_plain(&self) -> bool {
+        matches!(self.content, Content::Scalar { is_plain: true, .. })
+    }
+
     pub fn is_null(&self) -> bool {
         matches!(&self.content, Content::Scalar { text, is_plain: true } if matches!(&**text, "" | "~" | "null"))
     }

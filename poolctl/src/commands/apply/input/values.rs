@@ -4,7 +4,7 @@ use super::tree::Node;
 use crate::{
     commands::{
         apply::{
-            schema::{FILE, HEALTH, MOUNT, RETENTION_RULES, Table, Type, short},
+            schema::{FILE, HEALTH, MOUNT, NIC_OPTIONS, RETENTION_RULES, Table, Type, short},
             settings::{Nic, is_blank},
         },
         backup::plan::values::{days, time_of_day},
@@ -15,8 +15,12 @@ use crate::{
 use proto::{
     CpuLevel, CpuProfile, Ipv4Range, Ipv4Subnet, MacAddress,
     container::HealthCheck,
+    firewall::FirewallRule,
     labels::{self, Labels, Selector},
+    nic::{Exemption, Forward, is_dns_label},
+    traffic::{IpPrefix, NumberRange},
     units::{duration, number, rate},
+    v1,
 };
 use serde_json::{Map, Value, json};
 use std::{collections::BTreeSet, error::Error, fmt::Display};
@@ -54,7 +58,7 @@ pub fn parse(of: Type, node: &Node) -> Result<Value, BadValue> {
         }
         Type::List(of) => list(*of, node),
         Type::Map(of) => entries(node)?.map(|(key, value)| Ok((key, parse(*of, value)?))).collect(),
-        Type::Nics => node.items().iter().map(nic).collect(),
+        Type::Nics => node.items().iter().map(|item| nic(item, Origin::Written)).collect(),
         Type::Arguments | Type::Health if node.is_null() => Ok(Value::Null),
         Type::Arguments => arguments(node),
         Type::Health => health(node),
@@ -102,6 +106,26 @@ fn scalar(of: Type, text: &str) -> Result<Value, Box<dyn Error>> {
         Type::Address => json!(reference::ipv4(text)?.to_string()),
         Type::Range => json!(text.parse::<Ipv4Range>()?.to_string()),
         Type::Subnet => json!(text.parse::<Ipv4Subnet>()?.to_string()),
+        Type::Prefix => json!(text.parse::<IpPrefix>()?.to_string()),
+        Type::InterfaceAddress => match text.split_once('/') {
+            Some((ip, length)) => {
+                json!(format!("{}/{}", reference::ipv4(ip)?, number::parse(length, 1..=32_u64)?))
+            }
+            None => scalar(Type::Address, text)?,
+        },
+        Type::Vlans => json!(text.parse::<NumberRange>()?.to_string()),
+        Type::Exemption => json!(text.parse::<Exemption>()?.to_string()),
+        Type::Forward => json!(text.parse::<Forward>()?.to_string()),
+        Type::Alias if !is_dns_label(text) => {
+            return Err(format!("`{text}` is not a DNS name without dots").into());
+        }
+        Type::FirewallRule(_) if text.starts_with("from=") || text.starts_with("to=") => {
+            return Err("put a rule with a comma in quotes".into());
+        }
+        Type::FirewallRule(direction) => json!(FirewallRule::parse(direction, text)?.to_string()),
+        Type::Secret => {
+            json!(text.split_once(':').filter(|(name, file)| name == file).map_or(text, |it| it.0))
+        }
         Type::CpuProfile => json!(text.parse::<CpuProfile>()?.to_string()),
         Type::CpuLevel => json!(text.parse::<CpuLevel>()?.to_string()),
         Type::Uuid => json!(text.parse::<uuid::Uuid>()?.to_string()),
@@ -128,15 +152,40 @@ fn list(of: Type, node: &Node) -> Result<Value, BadValue> {
     Ok(items.into())
 }
 
-fn nic(node: &Node) -> Result<Value, BadValue> {
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Origin {
+    Written,
+    Printed,
+}
+
+/// Reads the NICs of a printed VM, whose addresses the pool has chosen unless they are marked as fixed.
+pub fn printed_nics(node: &Node) -> Result<Value, BadValue> {
+    node.items().iter().map(|item| nic(item, Origin::Printed)).collect()
+}
+
+fn nic(node: &Node, mut origin: Origin) -> Result<Value, BadValue> {
     let mut nic = json!(Nic { network: node.text().unwrap_or_default().to_owned(), mac: String::new() });
+    let mut ip = None;
     for (key, value) in entries(node).into_iter().flatten() {
         match key {
             "network" => nic[key] = parse(Type::Text, value)?,
             "mac" => nic[key] = parse(Type::Mac, value)?,
-            "ip" | "guest_addresses" => {}
-            _ => return Err(bad(value, format!("unknown field `{key}`; a NIC has `network` and `mac`"))),
+            "ip" | "options" if value.is_null() => {}
+            "ip" => ip = Some(value),
+            "options" if entries(value)?.next().is_none() => nic[key] = json!(v1::NicOptions::default()),
+            "options" => nic[key] = record(value, NIC_OPTIONS, json!({}))?,
+            "guest_addresses" | "filter" => origin = Origin::Printed,
+            _ => {
+                return Err(bad(
+                    value,
+                    format!("unknown field `{key}`; a NIC has network, mac, ip and options"),
+                ));
+            }
         }
+    }
+    let is_fixed = nic["options"]["fixed_ip"].as_bool().unwrap_or(origin == Origin::Written);
+    if let Some(ip) = ip.filter(|_| is_fixed) {
+        nic["ip"] = parse(Type::Address, ip)?;
     }
     if is_blank(&nic["network"]) { Err(bad(node, "a NIC needs a `network`")) } else { Ok(nic) }
 }

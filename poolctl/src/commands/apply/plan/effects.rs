@@ -34,7 +34,9 @@ pub fn predict(
     let (before, after) = (&step.current, &step.current.with(&manifest.settings));
     let has_effect = |key: &str, effect| manifest.kind.rule(key).is_some_and(|rule| rule.effect == effect);
     let needs_stop = |key: &&str| match *key {
-        "subnet" | "gateway" => after.has("nat") || before.has("subnet") != after.has("subnet"),
+        "subnet" | "gateway" => {
+            after.has("nat") || after.has("private") || before.has("subnet") != after.has("subnet")
+        }
         _ => has_effect(key, TakesEffect::WhileStopped),
     };
     if let Some(key) = step.changed().into_iter().find(needs_stop) {
@@ -91,6 +93,7 @@ impl Guest<'_> {
             _ if effect == TakesEffect::Now => true,
             _ if effect == TakesEffect::NowIfOff => after.text(key) == "none",
             // Any other change is immediate if it restores what the guest runs with.
+            "nics" => running.nics() == after.nics() && !self.changes_address(),
             "bus" => self.is_pending(key),
             "cpu_profile" => self.is_pending(key) && running.value(key) == after.value(key),
             "pc.disk_models" => keeps_models(running.names("disks"), after.names("disks")),
@@ -102,6 +105,18 @@ impl Guest<'_> {
             (false, true) => Effect::HotPlug,
             (false, false) => Effect::Reboot,
         }
+    }
+
+    /// Returns whether a plugged NIC gets another address, or gets it in another way.
+    fn changes_address(&self) -> bool {
+        self.after.nic_settings().iter().any(|wanted| {
+            let mut plugged =
+                self.vm.nics.iter().filter(|it| it.mac == wanted.nic.mac && it.network == wanted.nic.network);
+            plugged.any(|nic| {
+                !wanted.ip.is_empty() && wanted.ip != nic.ip
+                    || wanted.options().manual_ip != nic.options.as_ref().is_some_and(|it| it.manual_ip)
+            })
+        })
     }
 
     fn can_hot_plug(&self, key: &str) -> bool {
@@ -124,7 +139,7 @@ impl Guest<'_> {
                 "nics" => {
                     let wanted = after.nics();
                     let (removed, added) = list_edits(&running.nics(), &wanted);
-                    removed.iter().all(|nic| !added.contains(nic))
+                    removed.iter().all(|nic| !added.contains(nic)) && !self.changes_address()
                 }
                 "pc.cdroms" => vm.pc.as_ref().is_some_and(|pc| after.names(key).len() <= pc.cdroms.len()),
                 _ => false,

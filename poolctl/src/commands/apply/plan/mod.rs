@@ -4,8 +4,12 @@ mod container;
 mod devices;
 mod disks;
 mod effects;
+mod network;
+mod nics;
 mod prune;
 mod rules;
+#[cfg(test)]
+mod tests;
 mod vm;
 
 use super::{
@@ -71,7 +75,9 @@ impl Planner<'_> {
         warn_of_overridden(manifest, current);
         rules::scope(manifest, &current.scope)?;
         let phase = match (manifest.kind, own_disks.get(&manifest.name)) {
-            (Kind::Network, _) => rules::network(manifest, &before).map(|()| Phase::Networks),
+            (Kind::Network, _) => network::complete(manifest, &before),
+            (Kind::Firewall, _) => Ok(Phase::Firewalls),
+            (Kind::Secret, _) => Ok(Phase::Secrets),
             (Kind::Volume, None) => rules::volume(manifest, &before, current).map(|()| Phase::Volumes),
             (Kind::Volume, Some(size)) => {
                 before.set("size_bytes", size);
@@ -85,6 +91,14 @@ impl Planner<'_> {
         let mut step = Step::between(existing.map(|_| before), manifest, phase);
         rules::feature_level(manifest, &step, current.pool.feature_level)?;
         effects::predict(manifest, &mut step, current, booted)?;
+        // A restart waits for the dependencies, unless another container may need a port or a volume that it releases.
+        if manifest.depth() > 0
+            && step.boots_container()
+            && !releases_forward(&step)
+            && !step.changed().contains(&MOUNTS)
+        {
+            step.phase = Phase::Start(manifest.depth());
+        }
         let power = vm::power(manifest, current)?;
         steps.extend((step.action.is_change() || power.is_none()).then_some(step));
         steps.extend(power);
@@ -97,7 +111,8 @@ impl Planner<'_> {
         for Reference { key, kind, name } in references(&manifest.settings) {
             let object = (kind.word(), name.clone());
             // The pool creates the missing volumes of a container.
-            if key != MOUNTS
+            let is_external = manifest.service.as_ref().is_some_and(|it| it.external_volumes.contains(&name));
+            if (key != MOUNTS || is_external)
                 && self.current.lacks(&kind, &name)
                 && !self.declared.contains(&object)
                 && !known.contains(&object)
@@ -164,6 +179,11 @@ fn pin_disk_labels(steps: &mut [Step], manifests: &[Manifest]) {
     }
 }
 
+fn releases_forward(step: &Step) -> bool {
+    step.changed().contains(&"nics")
+        && step.current.nic_settings().iter().any(|nic| !nic.options().forwards.is_empty())
+}
+
 /// Sorts by phase. VMs start in the order of their group, and stop in reverse.
 fn sort(steps: &mut [Step], manifests: &[Manifest], current: &Current) {
     let after =
@@ -175,6 +195,7 @@ fn sort(steps: &mut [Step], manifests: &[Manifest], current: &Current) {
     steps.sort_by_key(|step| match (step.action, positions.get(&step.name)) {
         (Action::Start, Some(position)) => (step.phase, *position),
         (Action::Stop, Some(position)) => (step.phase, -position),
+        (Action::Change, _) if releases_forward(step) => (step.phase, -1),
         _ => (step.phase, 0),
     });
 }
@@ -183,6 +204,7 @@ fn sort(steps: &mut [Step], manifests: &[Manifest], current: &Current) {
 pub fn check_permitted(step: &Step, current: &Current) -> Result<(), Failure> {
     let method = match step.action {
         Action::Create => "Create",
+        Action::Change if step.kind == Kind::Secret => "Create",
         Action::Change => "Set",
         Action::Start => "Start",
         Action::Stop => "Stop",

@@ -31,6 +31,22 @@ fn is_test_restore(vm: &str) -> bool {
 struct Users<'a>(BTreeMap<(&'static str, String), (Kind, &'a str)>);
 
 impl<'a> Users<'a> {
+    /// Starts with the references of the files, and those that the order of the kinds does not cover.
+    fn initial(manifests: &'a [Manifest], current: &'a Current) -> Self {
+        let mut users = Self::default();
+        for ((kind, name), settings) in current.objects.iter().filter(|it| it.0.0 == Kind::Network) {
+            users.add((*kind, name), settings);
+        }
+        for vm in current.vms.values() {
+            let named =
+                current.settings(Kind::Vm, &vm.name).map(|it| it.names("firewall")).unwrap_or_default();
+            let selected = vm.rule_sets.iter().filter(|set| !named.contains(set));
+            users.0.extend(selected.map(|set| ((Kind::Firewall.word(), set.clone()), (Kind::Vm, &*vm.name))));
+        }
+        manifests.iter().for_each(|it| users.add((it.kind, &it.name), &it.settings));
+        users
+    }
+
     fn add(&mut self, user: (Kind, &'a str), settings: &Settings) {
         self.0.extend(references(settings).into_iter().map(|it| ((it.kind.word(), it.name), user)));
     }
@@ -46,8 +62,7 @@ pub fn steps(
     let wanted: BTreeMap<_, _> = manifests.iter().map(|it| ((it.kind, &*it.name), &it.settings)).collect();
     let is_limited = !selector.is_empty() || !current.scope.is_empty();
     let kinds: BTreeSet<Kind> = manifests.iter().map(|it| it.kind).collect();
-    let mut users = Users::default();
-    wanted.iter().for_each(|(user, settings)| users.add(*user, settings));
+    let mut users = Users::initial(manifests, current);
     let (mut steps, mut errors, mut deleted) = (Vec::new(), Vec::new(), BTreeSet::new());
     // In reverse order of the kinds, the fate of all users of an object is known before its own.
     for ((kind, name), settings) in current.objects.iter().rev() {
@@ -67,10 +82,8 @@ pub fn steps(
             current.sets_of(kind, name).iter().partition(|it| Some(it.as_str()) == set);
         let is_meant = match set {
             None => kinds.contains(&kind),
-            Some(_) => {
-                !own.is_empty()
-                    || loses_vm && holder.is_some_and(|vm| vm.own_disks.iter().any(|disk| disk == name))
-            }
+            Some(_) if !own.is_empty() => true,
+            Some(_) => loses_vm && holder.is_some_and(|vm| vm.own_disks.iter().any(|disk| disk == name)),
         };
         if manifest.is_none()
             && !is_implied

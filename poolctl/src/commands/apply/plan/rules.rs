@@ -12,7 +12,7 @@ use crate::{
     },
     failure::{Exit, Failure},
 };
-use proto::{ByteCount, Feature, Ipv4Range, Ipv4Subnet, labels::Labels, limits::VOLUME_BYTES_MIN};
+use proto::{ByteCount, Feature, labels::Labels, limits::VOLUME_BYTES_MIN};
 use serde_json::json;
 use std::collections::BTreeSet;
 
@@ -52,13 +52,19 @@ pub fn feature_level(manifest: &Manifest, step: &Step, level: u32) -> Result<(),
     };
     let feature = |key: &str| match key {
         _ if manifest.kind == Kind::BackupPlan => Feature::Backups,
+        _ if manifest.kind == Kind::Firewall => Feature::GuestNetworks,
+        "nics" if wanted.nic_settings().iter().any(|nic| !nic.options.is_empty()) => Feature::GuestNetworks,
+        "container.secrets" if wanted.names(key).iter().any(|it| it.contains(':')) => {
+            Feature::ContainerApplications
+        }
         "machine" if wanted.text(key) != "q35" => Feature::Base,
         "disk_size_bytes" if is_new && !wanted.has("template") => Feature::Q35,
         "seed.ssh_keys" if !is_new => Feature::GuestSettings,
         "nics" if moves_nic() => Feature::GuestSettings,
         _ => manifest.kind.rule(key).map_or(Feature::Base, |rule| rule.feature),
     };
-    let mut levels = step.changed().into_iter().map(|key| (key, feature(key).level()));
+    let mut levels =
+        step.changed().into_iter().chain(is_new.then_some("kind")).map(|key| (key, feature(key).level()));
     let Some((key, needed)) = levels.find(|(_, needed)| level < *needed) else { return Ok(()) };
     let cause = format!("`{key}` needs feature level {needed}, but the pool is at level {level}");
     Err(manifest
@@ -99,44 +105,6 @@ pub fn volume(manifest: &Manifest, before: &Settings, current: &Current) -> Resu
         return Err(manifest.blocked(key, "NOT_ENOUGH_HOSTS", cause));
     }
     size(manifest, "size_bytes", before.get("size_bytes"))
-}
-
-pub fn network(manifest: &mut Manifest, before: &Settings) -> Result<(), Failure> {
-    let wanted = &mut manifest.settings;
-    if wanted.has("bridge") {
-        wanted.set_if_absent("vlan", json!(0));
-        wanted.set_if_absent("uplink", json!(""));
-    } else if wanted.has("vlan") {
-        wanted.set_if_absent("bridge", json!(""));
-    }
-    let after = before.with(wanted);
-    let subnet = after.text("subnet").parse::<Ipv4Subnet>().ok();
-    if after.has("nat") && wanted.value("gateway") == "" {
-        wanted.set("gateway", subnet.and_then(|subnet| subnet.hosts().next()));
-    }
-    if !before.0.is_empty() && wanted.changes(before, "nat") {
-        let failure = manifest.blocked("kind", "IMMUTABLE", "a network can't change to or from NAT");
-        return Err(failure.with_remedy("define a network with another name"));
-    }
-    let links = ["bridge", "vlan", "nat"].iter().filter(|key| after.has(key)).count();
-    manifest.require(links == 1, "kind", "it needs exactly one of `bridge`, `vlan` and `nat: true`")?;
-    manifest.require(
-        after.has("vlan") == after.has("uplink"),
-        "vlan",
-        "`vlan` and `uplink` need each other",
-    )?;
-    manifest.require(after.has("nat") || !after.has("open"), "open", "`open` is only for NAT")?;
-    for key in
-        ["nat", "dns", "gateway", "range", "excluded"].into_iter().filter(|key| manifest.settings.has(key))
-    {
-        let subnet = subnet.ok_or_else(|| manifest.invalid(key, format!("`{key}` needs a `subnet`")))?;
-        let texts = after.names(key).into_iter().chain(after.given(key));
-        let mut ranges = texts.filter_map(|text| text.parse::<Ipv4Range>().ok());
-        let is_inside =
-            key == "dns" || ranges.all(|it| subnet.contains(it.first()) && subnet.contains(it.last()));
-        manifest.require(is_inside, key, format!("`{key}` is outside the subnet {subnet}"))?;
-    }
-    Ok(())
 }
 
 pub fn group(manifest: &mut Manifest, before: &Settings) -> Result<(), Failure> {

@@ -1,12 +1,12 @@
 //! Checks the manifest of a VM, and completes it so that it compares equal to the VM that it has created.
 
-use super::{container, disks, rules};
+use super::{container, disks, nics, rules};
 use crate::{
     commands::apply::{
         current::Current,
         manifest::Manifest,
         schema::{IMAGE, Kind, short},
-        settings::{Nic, Settings},
+        settings::Settings,
         step::{Action, Phase, Step},
     },
     commands::container::values::sha256,
@@ -36,6 +36,8 @@ pub fn complete(manifest: &mut Manifest, before: &mut Settings, current: &Curren
     let vm = current.vms.get(&manifest.name);
     cloud_init(manifest, vm)?;
     container::complete(manifest, before, current)?;
+    nics::complete(manifest, before, current);
+    rules::ignore_order(&mut manifest.settings, before, "firewall");
     disks::ignore_claims(&mut manifest.settings, current);
     match vm {
         Some(vm) => existing(manifest, before, vm, current)?,
@@ -108,9 +110,6 @@ fn existing(
     disks::keep(manifest, before, vm, current);
     let wanted = &mut manifest.settings;
     wanted.0.remove("template");
-    if wanted.has("nics") {
-        wanted.set("nics", with_present_macs(wanted.nics(), before.nics()));
-    }
     if wanted.has(DISK_SIZE) {
         let first = before.with(wanted).names("disks").first().and_then(|disk| current.volumes.get(disk));
         let first = first.ok_or_else(|| {
@@ -120,21 +119,6 @@ fn existing(
         rules::size(manifest, DISK_SIZE, first.size_bytes)?;
     }
     Ok(())
-}
-
-/// Gives NICs without an address that of a present NIC: one on the same network, or else one that would be removed.
-fn with_present_macs(mut wanted: Vec<Nic>, mut present: Vec<Nic>) -> Vec<Nic> {
-    present.retain(|nic| wanted.iter().all(|other| other.mac != nic.mac));
-    for on_any_network in [false, true] {
-        for nic in wanted.iter_mut().filter(|nic| nic.mac.is_empty()) {
-            if let Some(found) =
-                present.iter().position(|other| on_any_network || other.network == nic.network)
-            {
-                nic.mac = present.remove(found).mac;
-            }
-        }
-    }
-    wanted
 }
 
 fn cloud_init(manifest: &mut Manifest, vm: Option<&v1::Vm>) -> Result<(), Failure> {
@@ -227,7 +211,14 @@ fn models(manifest: &mut Manifest, before: &Settings) -> Result<(), Failure> {
 pub fn power(manifest: &Manifest, current: &Current) -> Result<Option<Step>, Failure> {
     let state = current.vms.get(&manifest.name).map_or("stopped", |vm| &vm.state);
     let (action, phase) = match (manifest.settings.text("power"), state) {
-        ("running", "stopped" | "failed" | "paused" | "suspended") => (Action::Start, Phase::Start),
+        ("running", "stopped" | "failed" | "paused" | "suspended") => {
+            (Action::Start, Phase::Start(manifest.depth()))
+        }
+        ("running", "importing") => {
+            let failure = manifest.blocked("power", "VM_IMPORTING", "its import is not finished".to_owned());
+            return Err(failure.with_remedy(format!("poolctl vm import --cutover {}", manifest.name)));
+        }
+        (_, "importing") => return Ok(None),
         (power @ "running", "stopping") | (power @ "stopped", "suspended") => {
             let failure = manifest.blocked(
                 "power",

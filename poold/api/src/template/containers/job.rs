@@ -63,6 +63,7 @@ impl Job {
         self.checked_template(&templates, ContainerImage { reference: text.clone(), ..Default::default() })?;
         let known = templates.find(&text, &self.template.name);
         let registry = templates.state.registries.get(&reference.registry);
+        let login = registry.filter(|it| templates.may_log_in(it));
         let order = PullOrder {
             reference: text.clone(),
             known_digest: known
@@ -70,8 +71,8 @@ impl Job {
                 .and_then(Version::image)
                 .map(|it| it.digest.clone())
                 .unwrap_or_default(),
-            user: registry.map(|it| it.user.clone()).unwrap_or_default(),
-            password: registry.map_or(SecretText(String::new()), |it| it.password.clone()),
+            user: login.map(|it| it.user.clone()).unwrap_or_default(),
+            password: login.map_or(SecretText(String::new()), |it| it.password.clone()),
             plain_http: registry.is_some_and(|it| it.plain_http),
             ca_pem: registry.map(|it| it.ca_pem.clone()).unwrap_or_default(),
         };

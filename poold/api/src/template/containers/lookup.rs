@@ -129,3 +129,14 @@ impl Templates {
         plain.into_iter().chain(hashed).find(is_usable).unwrap_or_default()
     }
 }
+
+impl Templates {
+    /// Returns whether the caller may pull with a registry's login.
+    pub fn may_log_in(&self, registry: &pool_state::state::Registry) -> bool {
+        self.scope.is_empty()
+            || registry
+                .shared_with
+                .as_ref()
+                .is_none_or(|all| all.iter().any(|it| pool_state::scope::covers(it, &self.scope)))
+    }
+}

@@ -12,11 +12,9 @@ use poold_core::{
 use poold_host::transfers::{CompleteUpload, Downloads, ImportedVm, ImportedVms, VolumeTransfers};
 use proto::{
     ByteCount,
-    limits::volume_bytes,
     v1::{
         ApplianceOptions, ApplianceSummary, ApplianceVm, FileRange, ImportAppliancePart,
-        ImportApplianceRequest, ImportVolumeHeader, NewDisk, NewVms, ReadApplianceRequest,
-        ReadApplianceResponse,
+        ImportApplianceRequest, ImportVolumeHeader, ReadApplianceRequest, ReadApplianceResponse,
     },
 };
 use std::{path::Path, pin::pin};
@@ -69,7 +67,7 @@ pub async fn read(
         let options = ApplianceOptions { keep_models: false, ..options };
         let plan = plan(&*copies.context.read().await?, &appliance, &file, options)?;
         let disks = plan.machines.iter().flat_map(|machine| &machine.disks);
-        copies.check_vms(&new_vms(&plan, disks.map(|it| it.disk.capacity_bytes.unwrap_or(0)))).await?;
+        copies.check_vms(&plan.request(disks.map(|it| it.disk.capacity_bytes.unwrap_or(0)))).await?;
     }
     Ok(ReadApplianceResponse { needs: None, summary: Some(summary(&appliance, &file)) })
 }
@@ -109,23 +107,11 @@ fn plan(
         name: Some(name.as_str()).filter(|name| !name.is_empty()),
         nets: &nets,
         keep_models,
+        has_virtio_scsi: state.has_feature(proto::Feature::PcHardware),
     };
     Plan::new(appliance, options, &taken).map_err(|error| {
         refused(file, "choose a name, and a network for each one in the file", &error.to_string())
     })
-}
-
-/// Builds the request that creates the VMs of an appliance import plan. `disk_bytes` yields the sizes of all their
-/// disks in order.
-fn new_vms(plan: &Plan, mut disk_bytes: impl Iterator<Item = u64>) -> NewVms {
-    let vms = plan.machines.iter().map(|machine| {
-        let disks = machine.disks.iter().zip(&mut disk_bytes);
-        let disks =
-            disks.map(|(disk, bytes)| NewDisk { name: disk.name.clone(), size_bytes: volume_bytes(bytes) });
-        machine.request(disks.collect())
-    });
-    let (group, delay_s) = plan.group.clone().map(|group| (group.name, group.delay_s)).unwrap_or_default();
-    NewVms { vms: vms.collect(), group, delay_s }
 }
 
 /// Creates the VMs of an uploaded appliance. If `cancelled` completes before the last disk is imported, only the upload
@@ -153,7 +139,7 @@ pub async fn import(
     }
     let parts = ReceiverStream::new(reader.parts(disk_bytes.len())).take_until(cancelled);
     let (header, named) =
-        (ImportVolumeHeader { meta, ..Default::default() }, new_vms(&plan, disk_bytes.into_iter()));
+        (ImportVolumeHeader { meta, ..Default::default() }, plan.request(disk_bytes.into_iter()));
     let ImportedVms { vms, state } = copies.import_all(principal, header, named, parts).await?;
     for (ImportedVm { vm, boot, notes }, PlannedVm { name, macs, disks, .. }) in
         vms.into_iter().zip(&plan.machines)

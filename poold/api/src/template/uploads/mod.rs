@@ -315,8 +315,14 @@ async fn import(
     // Send the disk size to the client. A send error means that the client has disconnected, which the caller detects.
     drop(client.send(Ok(ImportUploadPart { disk_bytes: size_bytes, ..ImportUploadPart::default() })).await);
     let is_template = template.is_some();
-    let header =
-        ImportVolumeHeader { meta, name, size_bytes, replicas, template: named.map(Box::new), vms: None };
+    let header = ImportVolumeHeader {
+        meta,
+        name,
+        size_bytes,
+        replicas,
+        template: named.map(Box::new),
+        ..Default::default()
+    };
     let Imported { outcome, state, boot, notes } =
         copies.import_fetched(principal, (header, template), image).await?;
     let mut part = ImportUploadPart { disk_bytes: size_bytes, ..ImportUploadPart::default() };

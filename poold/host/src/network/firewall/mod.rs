@@ -6,6 +6,7 @@
 //! The pool never has forwarding on without its nftables table: the table is created first and deleted last. If another
 //! program changes the ruleset, e.g. by a flush, the next pass repairs it.
 
+use super::link::Transit;
 use super::{
     changes::Changes,
     forward::{self, GuestBridge},
@@ -188,6 +189,10 @@ fn open_shared_chains(needs: &FirewallInputs, ruleset: Option<&Ruleset>) -> (Vec
             Some(_) if chain.family == "ip" => iptables::routed(&bridge.name),
             _ => iptables::bridged(&bridge.name),
         });
+        let has_forwards =
+            |id: &NetworkId| needs.nat.forwards.iter().any(|it| it.0 == Transit::network_of(*id));
+        let published = needs.nat.networks.iter().filter(|(id, _)| chain.family == "ip" && has_forwards(id));
+        let matches = matches.chain(published.map(|(_, network)| iptables::published(&network.bridge)));
         match chain.open(&needs.table, &matches.collect::<Vec<_>>()) {
             Ok(is_edited) => {
                 has_edited |= is_edited;

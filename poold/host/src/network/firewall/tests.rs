@@ -287,7 +287,7 @@ fn the_host_is_not_present_on_a_bridge_where_it_has_no_address() {
         // VLANs. Give the guest a static neighbour entry for the bridge's MAC address.
         let machine = guest(7, 2);
         sh("ip address flush dev pnet7");
-        let mac = ours().bridge_address("pnet7");
+        let mac = ours().gateway_address("pnet7");
         machine.run(|| sh(&format!("ip neighbour add 10.7.0.1 lladdr {mac} dev eth0")));
         assert!(!machine.reaches(&host.own, "192.0.2.1:7"));
         fs::write("/proc/sys/net/ipv4/conf/all/rp_filter", "0").unwrap();

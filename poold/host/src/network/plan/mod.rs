@@ -1,7 +1,7 @@
 //! Plans the changes to this host's links by comparing the desired configuration with the existing links. No I/O.
 
 use super::link::{Link, LinkOwner, Vlan, own_bridge};
-use super::{link_name::interface_name, nat::NatPolicy, tap};
+use super::{link_name::interface_name, nat::NatPolicy, overlay::DesiredOverlay, tap};
 use crate::supervisor::{ProcessKey, Subject};
 use pool_state::{PoolState, state::NetworkLink};
 use proto::{Ipv4Subnet, MacAddress, NetworkId};
@@ -69,6 +69,9 @@ pub struct DesiredNetworks {
     hosts: BTreeSet<Ipv4Addr>,
     /// The firewall rules for the pool's NAT networks.
     pub nat: NatPolicy,
+    pub overlay: DesiredOverlay,
+    /// The taps that carry VLANs.
+    pub trunks: Vec<(NetworkId, String, Vec<proto::traffic::NumberRange>)>,
 }
 
 /// The tap of a VM's NIC.
@@ -97,8 +100,17 @@ struct Bridge {
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum BridgeKind {
     Operator,
-    Vlan { uplink: String, vlan: u16, link: String },
-    Nat { gateway: Ipv4Addr, subnet: Ipv4Subnet },
+    Vlan {
+        uplink: String,
+        vlan: u16,
+        link: String,
+    },
+    Nat {
+        gateway: Ipv4Addr,
+        subnet: Ipv4Subnet,
+    },
+    /// The overlay adds its VXLAN port.
+    Private,
 }
 
 impl DesiredNetworks {
@@ -122,6 +134,7 @@ impl DesiredNetworks {
                     let link = interface_name("pvlan", &network.id.0.to_string());
                     (own(network.id), BridgeKind::Vlan { uplink: uplink.clone(), vlan: *vlan, link })
                 }
+                NetworkLink::Private => (own(network.id), BridgeKind::Private),
                 NetworkLink::Nat => {
                     // `apply` guarantees that a NAT network has addressing and a gateway.
                     let Some(addressing) = addressing else { continue };
@@ -136,11 +149,31 @@ impl DesiredNetworks {
             let nics = state.vms.get(&vm).into_iter().flat_map(|vm| vm.running_spec().plugged_nics());
             for (index, nic) in nics {
                 if let (Ok(name), Some(mac)) = (tap::name(*key, index), nic.mac) {
+                    wanted.trunks.extend(
+                        (!nic.options.vlans.is_empty())
+                            .then(|| (nic.network, name.clone(), nic.options.vlans.clone())),
+                    );
                     wanted.taps.insert(name, Tap { network: nic.network, address: tap_address(mac) });
                 }
             }
         }
         wanted
+    }
+
+    /// Adds the parts that differ between hosts: tunnels, transit links and forwards.
+    pub fn at_host(mut self, state: &PoolState, host: proto::HostId) -> Self {
+        self.overlay = DesiredOverlay::of(state, host);
+        self.nat.add_local(state, host);
+        for (id, nat) in &self.nat.networks {
+            self.bridges.insert(
+                *id,
+                Bridge {
+                    name: nat.bridge.clone(),
+                    made_by: BridgeKind::Nat { gateway: nat.gateway, subnet: nat.subnet },
+                },
+            );
+        }
+        self
     }
 
     /// Returns whether no bridge or tap is needed.
@@ -153,7 +186,7 @@ impl DesiredNetworks {
         self.bridges.iter().map(|(id, bridge)| {
             let uplink = match &bridge.made_by {
                 BridgeKind::Vlan { uplink, .. } => Some(uplink.as_str()),
-                BridgeKind::Operator | BridgeKind::Nat { .. } => None,
+                BridgeKind::Private | BridgeKind::Operator | BridgeKind::Nat { .. } => None,
             };
             (*id, bridge.name.as_str(), uplink)
         })
@@ -277,16 +310,26 @@ fn reconcile_bridge(
         return if found.is_some() { Ok(()) } else { Err(Problem::NoBridge(bridge.name.clone())) };
     }
     let Some(found) = found else {
-        if let BridgeKind::Nat { subnet, .. } = bridge.made_by {
+        let name = bridge.name.clone();
+        let address = if let BridgeKind::Nat { subnet, .. } = bridge.made_by {
             check_subnet_is_free(seen, wanted, subnet)?;
-        }
-        let (name, address) = (bridge.name.clone(), seen.ours.bridge_address(&bridge.name));
+            seen.ours.gateway_address(&name)
+        } else {
+            seen.ours.bridge_address(&name)
+        };
         steps.push(Step::AddBridge { network, name, address });
         return Ok(());
     };
     steps.extend(reconcile_own_link(seen, network, found, kept)?);
+    let present = found.addresses.iter().map(|&(address, prefix_len)| Step::RemoveAddress {
+        link: found.index,
+        address,
+        prefix_len,
+    });
     match &bridge.made_by {
         BridgeKind::Operator => {}
+        // A former NAT network still has the gateway's address, which is now the router's.
+        BridgeKind::Private => steps.extend(present),
         BridgeKind::Vlan { uplink, vlan, link } => {
             // Keep the network's VLAN interface for as long as the network exists, even if the uplink is missing.
             let port = seen.named(link);
@@ -311,10 +354,6 @@ fn reconcile_bridge(
             }
         }
         BridgeKind::Nat { gateway, subnet } => {
-            let link = found.index;
-            let present = found.addresses.iter();
-            let present =
-                present.map(|&(address, prefix_len)| Step::RemoveAddress { link, address, prefix_len });
             if let Err(problem) = check_subnet_is_free(seen, wanted, *subnet) {
                 // The subnet may have become conflicting after the bridge got its addresses, so remove them.
                 steps.extend(present);

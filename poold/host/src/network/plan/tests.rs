@@ -151,6 +151,8 @@ fn nat_has_the_gateway_on_its_bridge_and_what_is_taken_away_comes_back() {
     links[1].is_up = false;
     assert!(converge(&nat, &mut links).is_empty());
     assert!(links[1].is_up && links[1].addresses.len() == 1);
+    assert!(converge(&wanted(NetworkLink::Private), &mut links).is_empty());
+    assert!(links[1].addresses.is_empty());
 }
 
 #[test]

@@ -123,7 +123,7 @@ impl Change<'_> {
                 Granted::Backup(state.settings.ca_hash())
             }
             Command::Volume(VolumeCommand::ServeVolume { volume, .. }) => Granted::Nbd(*volume),
-            Command::Vm(VmCommand::ChangeVmLogin { vm } | VmCommand::ExecInContainer { vm }) => {
+            Command::Vm(VmCommand::ChangeVmLogin { vm } | VmCommand::ExecInContainer { vm, .. }) => {
                 Granted::GuestLogin(*vm)
             }
             _ => return Ok(None),

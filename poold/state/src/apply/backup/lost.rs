@@ -97,7 +97,10 @@ impl Change<'_> {
         let spec = &mut self.vm_mut(id)?.spec;
         spec.nics.clear();
         spec.pci.iter_mut().for_each(|bus| bus.nics.clear());
-        spec.pc.iter_mut().for_each(|pc| (pc.uuid, pc.nic_models) = Default::default());
+        if let Some(pc) = &mut spec.pc {
+            pc.clear_identity();
+            pc.nic_models.clear();
+        }
         Ok(())
     }
 

@@ -38,6 +38,7 @@ impl PoolState {
                     || (!except.contains(&id)
                         && (*all || in_group() || self.vms.get(&id).is_some_and(|vm| matches(&vm.metadata)))))
                     && !self.temporary_vms.contains(&id)
+                    && !self.is_importing(id)
                     && self.vms.get(&id).is_some_and(|vm| {
                         plan.target.is_some() || vm.running_spec().volumes().next().is_some()
                     })
@@ -111,6 +112,7 @@ impl PoolState {
         let goes_with = |vm| {
             plan.selection.except.contains(&vm)
                 || self.temporary_vms.contains(&vm)
+                || self.is_importing(vm)
                 || self.plan_selects(plan, BackupSource::Vm(vm))
         };
         self.has_user_data(volume) && !volume.attached_to.is_some_and(goes_with)
@@ -135,8 +137,12 @@ impl PoolState {
 
     /// Returns the VMs, the volumes without a VM and the templates that hold users' data.
     pub fn user_sources(&self) -> impl Iterator<Item = BackupSource> {
-        let vms =
-            self.vms.keys().filter(|id| !self.temporary_vms.contains(id)).copied().map(BackupSource::Vm);
+        let vms = self
+            .vms
+            .keys()
+            .filter(|id| !self.temporary_vms.contains(id) && !self.is_importing(**id))
+            .copied()
+            .map(BackupSource::Vm);
         let volumes = self
             .volumes
             .values()

@@ -46,8 +46,10 @@ fn exchange_addresses(old: &mut VmSpec, new: &mut VmSpec, macs: &[Option<MacAddr
     }
     readdress(old, of_old);
     readdress(new, of_new);
+    new.firewall.clone_from(&old.firewall);
     if let (Some(old), Some(new)) = (&mut old.pc, &mut new.pc) {
         std::mem::swap(&mut old.uuid, &mut new.uuid);
+        std::mem::swap(&mut old.serial_number, &mut new.serial_number);
     }
 }
 

@@ -64,7 +64,9 @@ impl PoolState {
         check_object_limit(ObjectKind::Vm, self.vms.len(), VMS_MAX)?;
         change.store_seed_texts(&vm.seed_texts)?;
         change.free_addresses_of_lost(options)?;
-        change.checked_spec(VmId(change.index), &self.restored_spec(vm, &disks)).map(drop)
+        let mut spec = self.restored_spec(vm, &disks);
+        change.restore_network_settings(&options.name, &mut spec, &vm.rule_sets)?;
+        change.checked_spec(VmId(change.index), &spec).map(drop)
     }
 
     /// Checks that a restore's name is free, also among the restores in progress.
@@ -117,8 +119,9 @@ impl PoolState {
         check_name(kind, &options.name, self.pending_vm_names())
     }
 
-    /// Checks that a VM does not belong to a test restore or an unfinished restore.
+    /// Checks that a VM does not belong to a test restore, or to an unfinished restore or import.
     pub(crate) fn check_not_temporary(&self, vm: VmId) -> Result<(), Rejection> {
+        self.check_not_importing(vm)?;
         let Some(&task) = self.temporary_vms.get(&vm) else { return Ok(()) };
         Err(BackupRejection::Busy { object: format!("vm {}", self.vm(vm)?.name), task }.into())
     }
@@ -148,9 +151,9 @@ impl PoolState {
         if let Some(pc) = &mut spec.pc {
             pc.disk_models = disks.iter().copied().zip(vm.disk_models.iter().copied()).collect();
             pc.firmware_volume = vm.firmware.map(|firmware| firmware.volume);
-            pc.uuid = pc.uuid.filter(|uuid| {
-                self.vms.values().filter_map(|vm| vm.spec.pc.as_ref()?.uuid).all(|other| other != *uuid)
-            });
+            if self.vms.values().filter_map(|vm| vm.spec.pc.as_ref()).any(|other| other.uuid == pc.uuid) {
+                pc.clear_identity();
+            }
         }
         spec
     }
@@ -210,6 +213,7 @@ impl Change<'_> {
             (BackupWork::Test { .. }, Some(vm), _) if job.test_vm.is_none() => {
                 let mut vm = vm.clone();
                 (vm.spec.ha, vm.spec.nics) = (HaPolicy::None, Vec::new());
+                (vm.spec.firewall, vm.rule_sets) = Default::default();
                 let new = self.create_restored(
                     self.state.free_vm_name("backup-test", &job.task.0.to_string()),
                     &vm,
@@ -283,7 +287,8 @@ impl Change<'_> {
         vm: &RestoredVm,
         disks: &[VolumeId],
     ) -> Result<VmId, Rejection> {
-        let (id, spec) = (VmId(self.index), self.state.restored_spec(vm, disks));
+        let (id, mut spec) = (VmId(self.index), self.state.restored_spec(vm, disks));
+        self.restore_network_settings(&name, &mut spec, &vm.rule_sets)?;
         let kept: Vec<_> =
             spec.nics.iter().map(|nic| nic.ip.filter(|ip| self.state.is_address_free(nic, *ip))).collect();
         self.store_seed_texts(&vm.seed_texts)?;

@@ -67,6 +67,7 @@ pub(crate) fn host_feature(command: &HostCommand) -> Feature {
         HostCommand::CountStart { .. } => Feature::CountedStarts,
         HostCommand::SetHostAddresses { .. } => Feature::HostAddresses,
         HostCommand::SetWitness { .. } => Feature::Witnesses,
+        HostCommand::SetHostQemu { qemu, .. } if !qemu.deprecated_types.is_empty() => Feature::PcHardware,
         HostCommand::SetHostQemu { .. } => Feature::Q35,
         HostCommand::SetImpairment { .. }
         | HostCommand::UpdateFencing { .. }

@@ -18,7 +18,11 @@ impl PoolState {
         let recovers = !self.settings.ha_disarmed && !is_alone;
         match self.unfenced.get(&host) {
             Some(Unfenced::Active) => recovers,
-            _ => !recovers && self.has_feature(Feature::HostHealth) && self.vms_on(host).next().is_some(),
+            _ => {
+                !recovers
+                    && self.has_feature(Feature::HostHealth)
+                    && (self.vms_on(host).next().is_some() || self.routers_on(host).next().is_some())
+            }
         }
     }
 

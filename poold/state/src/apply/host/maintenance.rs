@@ -251,7 +251,9 @@ impl Change<'_> {
 
     /// Returns whether a host has no VMs and takes part in no migration.
     pub(crate) fn host_is_drained(&self, id: HostId) -> bool {
-        self.state.vms_on(id).next().is_none() && self.state.active_migrations_of(id) == 0
+        self.state.vms_on(id).next().is_none()
+            && self.state.active_migrations_of(id) == 0
+            && self.state.routers_have_left(id)
     }
 
     pub(crate) fn vms_drained_from(&self, host: HostId) -> Vec<VmId> {

@@ -356,6 +356,7 @@ impl Change<'_> {
         self.take_host_from_groups(id)?;
         self.state.unfenced.remove(&id);
         self.state.links.remove(&id);
+        self.state.tunnels.remove(&id);
         self.state.silences.remove(&id);
         self.state.impairments.retain(|(host, _)| *host != id);
         let host = self.host_mut(id)?;
@@ -373,6 +374,9 @@ impl Change<'_> {
     }
 
     fn check_drained(&self, host: &Host, vms: &[VmId]) -> Result<(), Rejection> {
+        if self.state.may_route(host.id) {
+            return Err(crate::rejection::NetworkRejection::HostHasRouter { host: host.name.clone() }.into());
+        }
         if let Some(first) = vms.first() {
             let example = self.state.vm(*first)?.name.clone();
             return Err(Rejection::HostHasVms { host: host.name.clone(), count: vms.len() as u64, example });

@@ -192,6 +192,7 @@ impl Change<'_> {
             && self.state.replicas_at(id) == 0
             && self.state.stores_of(id).all(|store| self.state.inventory_volumes_on(store.id()).is_empty())
             && self.state.services_on(id).next().is_none()
+            && !self.state.may_route(id)
             && !last_image
     }
 

@@ -26,6 +26,9 @@ pub(super) fn check_command(state: &PoolState, scope: &Labels, command: &Command
     let require = |holds: bool, object| if holds { Ok(()) } else { Err(outside(scope, object)) };
     match command {
         _ if scope.is_empty() => Ok(()),
+        Command::Network(network) => {
+            require(state.scope_permits(scope, network), state.describe(command).unwrap_or_default().1)
+        }
         Command::Pool(PoolCommand::CancelTask { task }) if !has_task(*task) => {
             Err(Rejection::NotFound { kind: ObjectKind::Task, text: task.to_string() })
         }

@@ -39,6 +39,7 @@ impl Change<'_> {
         let outcome = self.dispatch(command)?;
         access::check_effects(&before, self.state, &scope, command)?;
         self.pass_on_metadata(&before, command, &inherited)?;
+        self.check_enforceable(&before)?;
         Ok(outcome)
     }
 

@@ -22,6 +22,7 @@ impl PoolState {
                 .map(|it| (SetMember::Volume(it.backed_up_as.unwrap_or(it.id)), "volume", &it.name)),
         )
         .chain(self.networks.values().map(|it| (SetMember::Network(it.id), "network", &it.name)))
+        .chain(self.rule_sets.values().map(|it| (SetMember::RuleSet(it.id), "firewall", &it.name)))
         .chain(self.groups.values().map(|it| (SetMember::Group(it.id), "group", &it.name)))
         .chain(self.backup_plans.values().map(|it| (SetMember::BackupPlan(it.id), "backup plan", &it.name)))
     }

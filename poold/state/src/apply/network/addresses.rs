@@ -66,7 +66,7 @@ impl NetworkAddressing {
 
 impl Host {
     /// Returns the host's own IPv4 addresses and those of its gateways and DNS servers.
-    fn needed_addresses(&self) -> impl Iterator<Item = Ipv4Addr> {
+    pub(super) fn needed_addresses(&self) -> impl Iterator<Item = Ipv4Addr> {
         let listens = self.address.parse::<SocketAddr>().ok().map(|address| address.ip());
         let has = self.network.addresses.iter().map(|address| address.ip);
         let needs = self.network.gateways.iter().chain(&self.network.dns).copied();
@@ -90,7 +90,7 @@ impl PoolState {
     /// Returns the addresses allocated to VMs on a network.
     pub fn allocated_addresses(&self, network: NetworkId) -> impl Iterator<Item = Ipv4Addr> {
         let nics = self.vms.values().flat_map(nics_of).filter(move |nic| nic.network == network);
-        nics.filter_map(|nic| nic.ip)
+        nics.filter_map(|nic| nic.ip).chain(self.exits_on(network).map(|(_, ip)| ip))
     }
 
     /// Returns the free addresses of a network, treating those in `given` as allocated.
@@ -112,7 +112,9 @@ impl PoolState {
         let range = addressing.range;
         let first = range.map_or(first, |range| range.first().to_bits().max(first));
         let last = range.map_or(last, |range| range.last().to_bits().min(last));
-        let excluded = addressing.excluded.clone();
+        let shared =
+            self.nics_on(network.id).flat_map(|(_, nic)| &nic.options.also).filter_map(|it| it.ipv4_range());
+        let excluded = addressing.excluded.iter().copied().chain(shared).collect();
         FreeAddresses { next: first.into(), last: last.into(), excluded, taken }
     }
 }
@@ -166,6 +168,14 @@ impl Change<'_> {
         let mut free = self.state.free_addresses(&network, &addressing, self.state.allocated_addresses(id));
         let mut others = BTreeMap::new();
         for ip in lost {
+            if nics_of(&vm).any(|nic| nic.options.fixed_ip && (nic.network, nic.ip) == (id, Some(ip))) {
+                let message = format!(
+                    "{}, outside the pool, also uses {ip}, the fixed address of vm {}",
+                    found[&ip].mac, vm.name
+                );
+                self.event(EventKind::Network, format!("network {}", network.name), message);
+                continue;
+            }
             // With no free IP address left, the VM keeps the conflicting one: the outside machine that uses it may go
             // away soon, and keeping the VM down is worse.
             let Some(other) = free.next() else { break };

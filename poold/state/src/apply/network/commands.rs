@@ -13,6 +13,12 @@ impl Change<'_> {
             NetworkCommand::CreateNetwork(create) => self.create_network(create),
             NetworkCommand::DeleteNetwork { network } => self.delete_network(*network),
             NetworkCommand::SetNetwork(set) => self.set_network(set),
+            NetworkCommand::CreatePrivate { create, automatic, change } => {
+                self.create_private(create, automatic, change)
+            }
+            NetworkCommand::SetPrivate { set, change } => self.set_private(set, change),
+            NetworkCommand::Private(command) => self.dispatch_private(command),
+            NetworkCommand::Firewall(command) => self.dispatch_firewall(command),
             NetworkCommand::HostNetwork { host, network } => self.host_network(*host, network),
             NetworkCommand::AddressInUse { vm, epoch, network, found } => {
                 self.address_in_use((*vm, *epoch), *network, found)
@@ -27,6 +33,10 @@ pub(crate) fn network_feature(command: &NetworkCommand) -> Feature {
         command if command.needs_nat_isolation() => Feature::NatIsolation,
         NetworkCommand::SetNetwork(_) => Feature::Changes,
         NetworkCommand::HostNetwork { .. } | NetworkCommand::AddressInUse { .. } => Feature::HostNetworks,
+        NetworkCommand::CreatePrivate { .. }
+        | NetworkCommand::SetPrivate { .. }
+        | NetworkCommand::Private(_)
+        | NetworkCommand::Firewall(_) => Feature::GuestNetworks,
         _ => Feature::Base,
     }
 }
@@ -40,6 +50,11 @@ pub(crate) fn describe_network(state: &PoolState, command: &NetworkCommand) -> O
         NetworkCommand::CreateNetwork(create) => ("network.create", format!("network {}", create.name)),
         NetworkCommand::DeleteNetwork { network: id } => ("network.delete", network(id)),
         NetworkCommand::SetNetwork(set) => ("network.set", network(&set.network)),
+        NetworkCommand::CreatePrivate { create, .. } => {
+            ("network.create", format!("network {}", create.name))
+        }
+        NetworkCommand::SetPrivate { set, .. } => ("network.set", network(&set.network)),
+        NetworkCommand::Firewall(command) => return super::rule_sets::describe(command),
         _ => return None,
     })
 }

@@ -28,6 +28,9 @@ impl PoolState {
     /// `None` if no host reports an MTU.
     #[must_use]
     pub fn network_mtu(&self, network: NetworkId) -> Option<u32> {
+        if let Some(private) = self.private_networks.get(&network) {
+            return Some(private.mtu);
+        }
         let hosts = self.members().filter(|host| !host.is_witness());
         hosts.filter_map(|host| host.network.mtus.get(&network)).copied().min()
     }

@@ -68,7 +68,7 @@ impl PoolState {
 
 /// Checks that a NAT subnet doesn't overlap with a host's addresses, routes, gateways or DNS servers, whose traffic
 /// would otherwise be routed to guests.
-fn check_no_overlap_with_host(subnet: Ipv4Subnet, host: &Host) -> Result<(), NetworkRejection> {
+pub(super) fn check_no_overlap_with_host(subnet: Ipv4Subnet, host: &Host) -> Result<(), NetworkRejection> {
     let name = || host.name.clone();
     if let Ok(IpAddr::V4(address)) = host.address.parse::<SocketAddr>().map(|address| address.ip())
         && subnet.contains(address)
@@ -136,13 +136,21 @@ impl Change<'_> {
         if let Some(vm) = user {
             return Err(NetworkRejection::InUse { network: name, vm: vm.name.clone() }.into());
         }
+        if let Some((private, _)) = self.state.exits_on(id).next() {
+            return Err(NetworkRejection::IsExit {
+                network: name,
+                private: self.state.network_name(private),
+            }
+            .into());
+        }
+        self.state.private_networks.remove(&id);
         self.state.networks.remove(&id);
         self.event(EventKind::Network, format!("network {name}"), "deleted".into());
         Ok(Outcome::Network(id))
     }
 
     pub(crate) fn check_link_is_free(&self, link: &NetworkLink) -> Result<(), Rejection> {
-        let same = |other: &NetworkLink| *link != NetworkLink::Nat && other == link;
+        let same = |other: &NetworkLink| link.is_lan() && other == link;
         match self.state.networks.values().find(|network| same(&network.link)) {
             None => Ok(()),
             Some(network) => {
@@ -178,12 +186,21 @@ impl Change<'_> {
                     && self.state.is_address_free(nic, *ip)
                     && others.iter().all(|it| (it.network, it.ip) != (nic.network, nic.ip))
             });
-            let ip = match (&network.addressing, asked.or(own_ip)) {
+            // `check_nics` decides whether a fixed address is available.
+            let fixed = nic.ip.filter(|_| nic.options.fixed_ip);
+            let ip = match (&network.addressing, fixed.or(asked).or(own_ip)) {
                 (None, _) => None,
                 (Some(_), Some(ip)) => Some(ip),
-                (Some(addressing), None) => Some(self.free_address(network, addressing, &nics)?),
+                (Some(addressing), None) => {
+                    let fixed = wanted.iter().filter(|it| it.options.fixed_ip);
+                    Some(self.free_address(
+                        network,
+                        addressing,
+                        &nics.iter().chain(fixed).cloned().collect::<Vec<_>>(),
+                    )?)
+                }
             };
-            nics.push(NicSpec { network: network.id, mac, ip });
+            nics.push(NicSpec { network: network.id, mac, ip, options: nic.options.clone() });
         }
         Ok(nics)
     }
@@ -235,6 +252,7 @@ pub(crate) fn describe_link(link: &NetworkLink) -> String {
         NetworkLink::Bridge { bridge } => format!("bridge {bridge}"),
         NetworkLink::Vlan { uplink, vlan } => format!("VLAN {vlan} of {uplink}"),
         NetworkLink::Nat => "NAT".to_owned(),
+        NetworkLink::Private => "private".to_owned(),
     }
 }
 
@@ -242,7 +260,7 @@ pub(crate) fn check_link(link: &NetworkLink) -> Result<(), NetworkRejection> {
     let (interface, vlan) = match link {
         NetworkLink::Bridge { bridge } => (bridge, 1),
         NetworkLink::Vlan { uplink, vlan } => (uplink, *vlan),
-        NetworkLink::Nat => return Ok(()),
+        NetworkLink::Nat | NetworkLink::Private => return Ok(()),
     };
     if !is_interface_name(interface) {
         return Err(NetworkRejection::BadInterface { name: crate::apply::truncate_text(interface) });
@@ -260,9 +278,9 @@ pub(crate) fn validate_addressing(
     addressing: Option<NetworkAddressing>,
 ) -> Result<Option<NetworkAddressing>, NetworkRejection> {
     let Some(mut addressing) = addressing else {
-        return if *link == NetworkLink::Nat { Err(NetworkRejection::NatWithoutSubnet) } else { Ok(None) };
+        return if link.is_lan() { Ok(None) } else { Err(NetworkRejection::NatWithoutSubnet) };
     };
-    if *link == NetworkLink::Nat && addressing.gateway.is_none() {
+    if !link.is_lan() && addressing.gateway.is_none() {
         addressing.gateway = addressing.subnet.hosts().next();
     }
     if let Some(gateway) = addressing.gateway
@@ -279,7 +297,7 @@ pub(crate) fn validate_addressing(
         return Err(NetworkRejection::TooManyExclusions { count: count as u64, max: max as u64 });
     }
     if let Some(open) = &addressing.open {
-        if *link != NetworkLink::Nat {
+        if link.is_lan() {
             return Err(NetworkRejection::OpenWithoutNat);
         }
         if open.len() > OPEN_RANGES_MAX {

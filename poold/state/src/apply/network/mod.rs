@@ -4,6 +4,14 @@ mod addresses;
 pub(super) mod commands;
 pub(super) mod host_reports;
 mod lifecycle;
+mod names;
+mod nic_options;
+mod policy;
+mod private;
+#[cfg(test)]
+pub(crate) mod private_tests;
+mod routers;
+mod rule_sets;
 mod settings;
 #[cfg(test)]
 mod tests;

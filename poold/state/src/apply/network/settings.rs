@@ -14,6 +14,7 @@ use super::{
     addresses::no_free_address,
     lifecycle::{check_link, describe_link, nics_of, validate_addressing},
 };
+use crate::state::NetworkLink;
 use crate::{
     apply::{Applied, Change, check_name},
     command::{NewGateway, NewRange, NewSubnet, SetNetwork},
@@ -21,7 +22,7 @@ use crate::{
     plural::counted,
     rejection::{NetworkRejection, ObjectKind, Rejection},
     spec::NicSpec,
-    state::{EventKind, Network, NetworkAddressing, NetworkLink, PoolState},
+    state::{EventKind, Network, NetworkAddressing, PoolState},
 };
 use std::{collections::BTreeSet, net::Ipv4Addr};
 use types::{Ipv4Range, VmId};
@@ -34,8 +35,13 @@ impl PoolState {
     /// Fails if the network doesn't exist or the resulting settings are invalid.
     pub fn changed_network(&self, set: &SetNetwork) -> Result<Network, Rejection> {
         let mut network = self.network(set.network)?.clone();
+        if network.link == NetworkLink::Private
+            && (set.link.is_some() || set.subnet == Some(NewSubnet::Nothing))
+        {
+            return Err(super::private::invalid(&network, "it needs a subnet, and has no bridge or VLAN"));
+        }
         if let Some(link) = &set.link {
-            if (*link == NetworkLink::Nat) != (network.link == NetworkLink::Nat) {
+            if *link != network.link && !(link.is_lan() && network.link.is_lan()) {
                 return Err(NetworkRejection::NatIsPermanent { network: network.name }.into());
             }
             check_link(link)?;
@@ -63,7 +69,7 @@ fn changed_addressing(
     network: &Network,
     set: &SetNetwork,
 ) -> Result<Option<NetworkAddressing>, NetworkRejection> {
-    if set.open.is_some() && network.link != NetworkLink::Nat {
+    if set.open.is_some() && network.link.is_lan() {
         return Err(NetworkRejection::OpenWithoutNat);
     }
     let present = network.addressing.as_ref();
@@ -87,7 +93,7 @@ fn changed_addressing(
         // new subnet.
         None => present
             .and_then(|present| present.gateway)
-            .filter(|gateway| network.link != NetworkLink::Nat || subnet.contains_host(*gateway)),
+            .filter(|gateway| network.link.is_lan() || subnet.contains_host(*gateway)),
     };
     let dns = set.dns.clone().or_else(|| present.map(|present| present.dns.clone())).unwrap_or_default();
     // Keep the existing allocation range and excluded ranges only if they lie within the new subnet.
@@ -127,6 +133,7 @@ impl Change<'_> {
             after.notified_ms = self.time_ms;
         }
         self.check_guests_stay_connected(&before, &after)?;
+        self.update_exits_on(&before, &after)?;
         let moved = if after.addressing == before.addressing { 0 } else { self.reassign_addresses(&after)? };
         let changes = differences(self.state, &before, &after, moved);
         if !changes.is_empty() {
@@ -144,9 +151,13 @@ impl Change<'_> {
         };
         let cuts_off = before.link != after.link
             || before.addressing.is_some() != after.addressing.is_some()
-            || (after.link == NetworkLink::Nat && place(before) != place(after));
-        match self.state.vms_on_network(before).into_iter().find(|vm| cuts_off && self.is_placed(*vm)) {
-            Some(vm) => Err(self.would_cut_off(before, vm)),
+            || (!after.link.is_lan() && place(before) != place(after));
+        if cuts_off { self.check_no_running_vms(before) } else { Ok(()) }
+    }
+
+    pub(super) fn check_no_running_vms(&self, network: &Network) -> Result<(), Rejection> {
+        match self.state.vms_on_network(network).into_iter().find(|vm| self.is_placed(*vm)) {
+            Some(vm) => Err(self.would_cut_off(network, vm)),
             None => Ok(()),
         }
     }
@@ -183,6 +194,9 @@ impl Change<'_> {
                         Some(next.ok_or_else(|| no_free_address(network, addressing))?)
                     }
                 };
+                if nic.options.fixed_ip && ip != nic.ip {
+                    return Err(NetworkRejection::FixedAddress { vm: self.state.vm(id)?.name.clone() }.into());
+                }
                 has_moved |= ip != nic.ip;
                 moved += usize::from(ip != nic.ip);
                 nic.ip = ip;

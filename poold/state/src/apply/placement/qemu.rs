@@ -5,8 +5,9 @@ use crate::{
     outcome::Outcome,
     rejection::{PcRejection, Rejection},
     spec::VmSpec,
-    state::{Host, QemuSupport, Vm},
+    state::{Host, PoolState, QemuSupport, Vm},
 };
+use std::collections::BTreeSet;
 use types::{
     HostId, VmId,
     pc::{DisplayProtocol, is_machine_type},
@@ -40,6 +41,29 @@ pub(crate) fn qemu_obstacles(vm: &Vm, spec: &VmSpec, host: &Host) -> Vec<Rejecti
     obstacles.into_iter().map(Rejection::from).collect()
 }
 
+impl PoolState {
+    /// Returns the newest machine type that all hosts with QEMU have.
+    #[must_use]
+    pub fn newest_machine_type(&self) -> Option<&String> {
+        let hosts = || {
+            self.members()
+                .filter(|host| !host.is_witness())
+                .map(|host| &host.qemu)
+                .filter(|it| it.why_unusable().is_none())
+        };
+        let common = hosts()
+            .next()?
+            .machine_types
+            .iter()
+            .filter(|name| hosts().all(|it| it.machine_types.contains(*name)));
+        common.max_by_key(|name| {
+            Vec::from_iter(
+                name.split(|it: char| !it.is_ascii_digit()).filter_map(|it| it.parse::<u32>().ok()),
+            )
+        })
+    }
+}
+
 impl Change<'_> {
     pub(crate) fn set_host_qemu(&mut self, id: HostId, qemu: &QemuSupport) -> Applied {
         self.check_member(id)?;
@@ -63,9 +87,11 @@ impl QemuSupport {
     #[must_use]
     pub fn bounded(&self) -> Self {
         let types = self.machine_types.iter().filter(|name| is_machine_type(name));
+        let machine_types: BTreeSet<_> = types.take(Self::MACHINE_TYPES_MAX).cloned().collect();
         Self {
             version: truncate_text(&self.version),
-            machine_types: types.take(Self::MACHINE_TYPES_MAX).cloned().collect(),
+            deprecated_types: &self.deprecated_types & &machine_types,
+            machine_types,
             spice: self.spice,
             libtpms: self.libtpms.as_deref().map(truncate_text),
             problem: truncate_text(&self.problem),

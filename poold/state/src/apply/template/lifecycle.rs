@@ -112,6 +112,7 @@ impl Change<'_> {
     }
 
     pub(crate) fn template_from_vm(&mut self, id: VmId, new: &NewTemplate) -> Applied {
+        self.state.check_not_importing(id)?;
         let mut template = self.checked_template(new)?;
         let vm = self.state.vm(id)?;
         // A container's root has changed since the pull, so the image's reference must not lead to this template.
@@ -147,10 +148,17 @@ impl Change<'_> {
     /// volume). The template's disks are added later, during provisioning.
     pub(crate) fn checked_template(&self, new: &NewTemplate) -> Result<NewTemplate, Rejection> {
         self.state.check_new_template(new)?;
-        let mut spec =
-            VmSpec { disks: Vec::new(), nics: Vec::new(), hostname: None, seed: None, ..new.spec.clone() };
+        let mut spec = VmSpec {
+            disks: Vec::new(),
+            nics: Vec::new(),
+            hostname: None,
+            firewall: Default::default(),
+            seed: None,
+            ..new.spec.clone()
+        };
         if let Some(pc) = &mut spec.pc {
-            (pc.uuid, pc.firmware_volume) = (None, None);
+            pc.clear_identity();
+            pc.firmware_volume = None;
         }
         let mut spec = self.checked_spec(VmId(self.index), &spec)?;
         if let Some(container) = &mut spec.container {

@@ -7,7 +7,7 @@ use crate::{
     limits::{PLANNED_WORK_MS, VMS_MAX},
     outcome::Outcome,
     rejection::{ObjectKind, Rejection, VolumeRejection},
-    spec::{DiskSpec, NicSpec, SeedChange, VmSpec},
+    spec::{DiskSpec, SeedChange, VmSpec},
     state::{
         ClonedDisk, DiskCloning, PoolState, SeedUse, SnapshotState, TaskKind, TaskState, Vm, VmCloning,
         VmState, Volume,
@@ -92,6 +92,7 @@ impl PoolState {
 
 impl Change<'_> {
     pub(crate) fn clone_vm(&mut self, id: VmId, name: &str, cloning: DiskCloning) -> Applied {
+        self.state.check_not_importing(id)?;
         let vm = self.state.vm(id)?;
         if !self.state.disks_are_quiescent(id, &vm.spec) {
             let (vm, disks) = (vm.name.clone(), vm.spec.disks.len() as u64);
@@ -206,7 +207,8 @@ impl Change<'_> {
         let firmware = cloning.spec.firmware_volume().and_then(|_| disks.pop());
         let mut of_origin = cloning.spec.clone();
         if let Some(pc) = &mut of_origin.pc {
-            (pc.uuid, pc.firmware_volume) = (None, firmware);
+            pc.clear_identity();
+            pc.firmware_volume = firmware;
         }
         if let Some(container) = &mut of_origin.container {
             let copies: Vec<_> = cloning.spec.disk_volumes().zip(disks.iter().copied()).collect();
@@ -220,7 +222,7 @@ impl Change<'_> {
             // Reset the host name, NIC addresses and seed, so that the clone never takes over the source VM's identity,
             // even if the source has been deleted meanwhile.
             hostname: None,
-            nics: of_origin.nics.iter().map(|nic| NicSpec::on(nic.network)).collect(),
+            nics: of_origin.nics.iter().map(|nic| nic.copy_on(nic.network)).collect(),
             seed: of_origin.seed.as_ref().map(|seed| Box::new(seed.of_copy(self.index))),
             ..of_origin
         };

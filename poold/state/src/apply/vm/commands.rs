@@ -63,7 +63,14 @@ impl Change<'_> {
             VmCommand::ForceUnplugVmDevices { vm } => self.pull_vm_devices(*vm),
             VmCommand::ChangeVmLogin { vm }
             | VmCommand::OpenVmScreen { vm }
-            | VmCommand::ExecInContainer { vm } => self.note_guest_access(*vm),
+            | VmCommand::ExecInContainer { vm, .. } => self.note_guest_access(*vm),
+            VmCommand::BeginWarmImport { vm, disks, import } => self.begin_warm_import(vm, disks, import),
+            VmCommand::OpenImportDisk { vm, disk, host } => self.open_import_disk(*vm, *disk, *host),
+            VmCommand::RecordImport { vm, disks, import } => self.record_import(*vm, disks, import),
+            VmCommand::EndImportPass { vm, disks, is_last } => self.end_import_pass(*vm, disks, *is_last),
+            VmCommand::SnapshotVmWithDescription { vm, name, freeze, memory, description } => {
+                self.snapshot_vm_with_description(*vm, (name, description), *freeze, *memory)
+            }
             VmCommand::ImportVm { vm, disks } => self.import_vm(vm, disks),
             VmCommand::CloneVmWithSeed { source, name, disks, seed } => {
                 self.clone_vm_with_seed(*source, name, *disks, seed)
@@ -106,6 +113,11 @@ pub(crate) fn vm_feature(command: &VmCommand) -> Feature {
         | VmCommand::VmNicReleased { .. }
         | VmCommand::VmDiskReleased { .. }
         | VmCommand::ForceUnplugVmDevices { .. } => Feature::PciBus,
+        VmCommand::BeginWarmImport { .. }
+        | VmCommand::OpenImportDisk { .. }
+        | VmCommand::RecordImport { .. }
+        | VmCommand::EndImportPass { .. }
+        | VmCommand::SnapshotVmWithDescription { .. } => Feature::WarmImports,
         VmCommand::ImportVm { .. } => Feature::ImportedVms,
         VmCommand::CloneVmWithSeed { .. }
         | VmCommand::RecordVmKeys { .. }
@@ -126,7 +138,9 @@ pub(crate) fn describe_vm(state: &PoolState, command: &VmCommand) -> Option<Acti
         VmCommand::CloneVmSnapshot { name, .. } | VmCommand::CloneVmWithSeed { name, .. } => {
             ("vm.clone", format!("vm {name}"))
         }
-        VmCommand::SnapshotVm { vm: id, name, .. } | VmCommand::SnapshotVmWithMemory { vm: id, name } => {
+        VmCommand::SnapshotVm { vm: id, name, .. }
+        | VmCommand::SnapshotVmWithDescription { vm: id, name, .. }
+        | VmCommand::SnapshotVmWithMemory { vm: id, name } => {
             ("vm.snapshot", format!("{}@{name}", vm(state, *id)))
         }
         VmCommand::DeleteVmSnapshot { snapshot } => {
@@ -138,12 +152,16 @@ pub(crate) fn describe_vm(state: &PoolState, command: &VmCommand) -> Option<Acti
         VmCommand::CreateVm(create) | VmCommand::CreateVmWithDisk { vm: create, .. } => {
             ("vm.create", format!("vm {}", create.name))
         }
-        VmCommand::ImportVm { vm, .. } => ("vm.import", format!("vm {}", vm.name)),
+        VmCommand::OpenImportDisk { vm: id, .. } => ("vm.import-pass", vm(state, *id)),
+        VmCommand::EndImportPass { vm: id, is_last: true, .. } => ("vm.cutover", vm(state, *id)),
+        VmCommand::BeginWarmImport { vm, .. } | VmCommand::ImportVm { vm, .. } => {
+            ("vm.import", format!("vm {}", vm.name))
+        }
         VmCommand::AddVmDisk { vm: id, .. } => ("vm.add-disk", vm(state, *id)),
         VmCommand::SetVm(set) => ("vm.set", vm(state, set.vm)),
         VmCommand::ForceUnplugVmDevices { vm: id } => ("vm.pull", vm(state, *id)),
         VmCommand::ChangeVmLogin { vm: id } => ("vm.login", vm(state, *id)),
-        VmCommand::ExecInContainer { vm: id } => ("container.exec", vm(state, *id)),
+        VmCommand::ExecInContainer { vm: id, .. } => ("container.exec", vm(state, *id)),
         VmCommand::OpenVmScreen { vm: id } => ("vm.screen", vm(state, *id)),
         VmCommand::DeleteVm { vm: id } => ("vm.delete", vm(state, *id)),
         VmCommand::DeleteVmWithDisks { vm: id } => ("vm.delete-with-disks", vm(state, *id)),

@@ -70,8 +70,7 @@ impl Vm {
     pub fn nics_to_release(&self) -> impl Iterator<Item = MacAddress> {
         let plugged: Vec<Option<MacAddress>> =
             self.running_spec().plugged_nics().map(|(_, nic)| nic.mac).collect();
-        let is_wanted =
-            |nic: &NicSpec| self.spec.nics.iter().any(|it| (it.mac, it.network) == (nic.mac, nic.network));
+        let is_wanted = |nic: &NicSpec| self.spec.nics.iter().any(|it| it.is_same_device(nic));
         let stays = move |nic: &NicSpec| is_wanted(nic) && plugged.contains(&nic.mac);
         self.running_spec().nics.iter().filter(move |nic| !stays(nic)).filter_map(|nic| nic.mac)
     }

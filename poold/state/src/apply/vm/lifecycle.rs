@@ -24,6 +24,7 @@ impl Change<'_> {
         let id = VmId(self.index);
         let mut spec = self.checked_spec(id, &create.spec)?;
         self.check_container_boots(&create.name, &spec)?;
+        self.state.make_first_disk_bootable(&mut spec);
         self.complete_pc((id, &create.name), &mut spec)?;
         for disk in spec.volumes() {
             self.volume_mut(disk)?.attached_to = Some(id);
@@ -54,6 +55,9 @@ impl Change<'_> {
             return Err(VmRejection::Suspended { vm: vm.name.clone() }.into());
         }
         self.check_not_reverting(vm)?;
+        if vm.import.is_some() {
+            vm.attached().into_iter().try_for_each(|disk| self.check_no_transfer_session(disk))?;
+        }
         for disk in vm.attached() {
             self.volume_mut(disk)?.attached_to = None;
         }

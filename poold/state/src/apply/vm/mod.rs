@@ -5,6 +5,7 @@ mod cloud_init;
 pub(super) mod commands;
 mod disks;
 mod hotplug;
+mod import;
 mod lifecycle;
 mod machine_version;
 mod pc;

@@ -11,9 +11,9 @@ use crate::{
     state::{Image, PoolState, Vm, Volume},
 };
 use types::{
-    ByteCount, Epoch, HostId, ImageId, VmId, VolumeId,
+    ByteCount, Epoch, Feature, HostId, ImageId, VmId, VolumeId,
     limits::is_valid_name,
-    pc::{FIRMWARE_VOLUME_BYTES, Firmware},
+    pc::{DiskModel, FIRMWARE_VOLUME_BYTES, Firmware},
 };
 
 /// Returns whether an image has the firmware files that a VM needs.
@@ -40,6 +40,21 @@ impl PoolState {
     pub(crate) fn firmware_for(&self, pc: &PcSpec) -> Result<ImageId, Rejection> {
         let image = pc.firmware_image.or_else(|| self.default_firmware(pc).map(|image| image.id));
         image.ok_or_else(|| PcRejection::NoFirmware { needed: firmware_name(pc) }.into())
+    }
+
+    /// Puts the first disk of a new VM on SATA if its firmware can't boot from the model of all disks. The copy of a VM,
+    /// which already has a firmware image, keeps its hardware.
+    pub(super) fn make_first_disk_bootable(&self, spec: &mut VmSpec) {
+        let first = spec
+            .disk_volumes()
+            .next()
+            .filter(|_| spec.kernel.is_none() && self.has_feature(Feature::PcHardware));
+        if let Some((disk, pc)) = first.zip(spec.pc.as_mut())
+            && pc.firmware_image.is_none()
+            && !pc.firmware.boots_from(pc.disk_model)
+        {
+            pc.disk_models.entry(disk).or_insert(DiskModel::Sata);
+        }
     }
 
     /// Checks that the firmware image and the CDs are images of the right kinds.

@@ -38,6 +38,7 @@ impl Change<'_> {
     pub(crate) fn revert_vm(&mut self, id: VmSnapshotId, only_common: bool) -> Applied {
         let snapshot = self.state.vm_snapshot(id)?.clone();
         self.check_vm_snapshot_ready(&snapshot)?;
+        self.state.check_not_importing(snapshot.vm)?;
         let vm = self.state.vm(snapshot.vm)?;
         if vm.placement.is_some() {
             return Err(Rejection::VmNotStopped { vm: vm.name.clone() });

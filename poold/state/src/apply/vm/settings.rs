@@ -32,6 +32,9 @@ impl Change<'_> {
         }
         self.check_container_boots(&before.name, &spec)?;
         self.complete_pc((id, set.name.as_ref().unwrap_or(&before.name)), &mut spec)?;
+        if before.spec.disks != spec.disks {
+            self.state.check_not_importing(id)?;
+        }
         let changes = before.spec.changes(&spec);
         let name = set.name.as_ref().filter(|name| **name != before.name);
         if let Some(name) = name {
@@ -93,6 +96,8 @@ impl Change<'_> {
         self.check_firmware_volume(id, spec)?;
         let seed = self.with_identity(id, spec.seed.as_deref())?;
         let nics = self.with_addresses(id, &spec.nics)?;
+        self.state.check_nics(self.principal, id, &nics)?;
+        self.check_attached_rule_sets(id, &spec.firewall)?;
         // A running or suspended VM's devices occupy PCI slots that the new layout must respect. For any other VM, only
         // the next boot matters.
         let machine = self.state.vms.get(&id).filter(|vm| vm.placement.is_some() || vm.is_suspended());

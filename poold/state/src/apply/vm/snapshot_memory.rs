@@ -25,6 +25,7 @@ pub(crate) fn is_restorable(then: &VmSpec, now: &VmSpec) -> bool {
 /// Returns a setting whose change keeps a VM from being restored.
 pub(super) fn changed_setting(then: &VmSpec, now: &VmSpec) -> Option<&'static str> {
     let disks = |spec: &VmSpec| spec.volumes().collect::<Vec<VolumeId>>();
+    let nics = |spec: &VmSpec| spec.nics.iter().map(|nic| (nic.network, nic.mac, nic.ip)).collect::<Vec<_>>();
     let boots_from = |spec: &VmSpec| (spec.kernel, spec.initrd);
     // Of the cloud-init settings, only the instance ID must match. The others may differ, because the saved VM has its
     // own seed disk.
@@ -32,7 +33,7 @@ pub(super) fn changed_setting(then: &VmSpec, now: &VmSpec) -> Option<&'static st
     [
         (disks(then) == disks(now), "disks"),
         (boots_from(then) == boots_from(now), "kernel or initrd"),
-        (then.nics == now.nics, "NICs"),
+        (nics(then) == nics(now), "NICs"),
         (then.cluster == now.cluster, "cluster"),
         (instance(then) == instance(now), "cloud-init instance ID"),
     ]

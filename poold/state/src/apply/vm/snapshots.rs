@@ -4,16 +4,16 @@
 //! A VM snapshot is all or nothing: the disk snapshots of an incomplete attempt are never used and are deleted.
 
 use crate::{
-    apply::{Applied, Change, check_name, truncate_text},
+    apply::{Applied, Change, check_name, metadata::check_metadata, truncate_text},
     command::VmSnapshotTaken,
     features::Feature,
     limits::{VM_SNAPSHOT_ATTEMPTS_MAX, VM_SNAPSHOTS_MAX},
     outcome::Outcome,
     rejection::{ObjectKind, Rejection, VmRejection, VolumeRejection},
     state::{
-        BackupSource, ClonedDisk, DiskCloning, EventKind, GuestFiles, MemoryStage, PoolState, Position,
-        SnapshotPurpose, SnapshotState, TaskKind, TaskState, Vm, VmCloning, VmRevert, VmRun, VmSnapshot,
-        VmSnapshotDisk, VmSnapshotState,
+        BackupSource, ClonedDisk, DiskCloning, EventKind, GuestFiles, MemoryStage, Metadata, PoolState,
+        Position, SnapshotPurpose, SnapshotState, TaskKind, TaskState, Vm, VmCloning, VmRevert, VmRun,
+        VmSnapshot, VmSnapshotDisk, VmSnapshotState,
     },
 };
 use types::{Epoch, SnapshotId, TaskId, VmId, VmSnapshotId, VolumeId};
@@ -74,6 +74,22 @@ impl PoolState {
 }
 
 impl Change<'_> {
+    pub(crate) fn snapshot_vm_with_description(
+        &mut self,
+        vm: VmId,
+        (name, description): (&str, &str),
+        freeze: bool,
+        memory: bool,
+    ) -> Applied {
+        check_metadata(&Metadata { description: description.to_owned(), ..Metadata::default() }, || {
+            format!("snapshot {name}")
+        })?;
+        let outcome =
+            if memory { self.snapshot_vm_with_memory(vm, name) } else { self.snapshot_vm(vm, name, freeze) }?;
+        description.clone_into(&mut self.vm_snapshot_mut(VmSnapshotId(self.index))?.description);
+        Ok(outcome)
+    }
+
     pub(crate) fn snapshot_vm(&mut self, vm: VmId, name: &str, freeze: bool) -> Applied {
         self.snapshot_vm_for(vm, (name, SnapshotPurpose::Ordinary), freeze)
     }
@@ -148,6 +164,7 @@ impl Change<'_> {
             delete_ms: 0,
             revert,
             with_memory: false,
+            description: String::new(),
             memory: None,
             container: None,
             purpose,

@@ -29,6 +29,8 @@ impl PoolState {
     pub(crate) fn check_not_suspended_on(&self, id: VolumeId) -> Result<(), Rejection> {
         self.check_no_memory(id)?;
         let volume = self.volume(id)?;
+        // Like saved memory, the checkpoint of an import depends on the volume's content.
+        volume.attached_to.map_or(Ok(()), |vm| self.check_not_importing(vm))?;
         let vm = volume.attached_to.and_then(|vm| self.vms.get(&vm));
         match vm.filter(|vm| vm.is_stored()) {
             Some(vm) => {

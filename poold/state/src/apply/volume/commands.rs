@@ -33,6 +33,7 @@ impl Change<'_> {
             VolumeCommand::RecordVolumeStart { volume, start } => self.record_volume_start(*volume, *start),
             VolumeCommand::RemoveFromIsr(change) => self.remove_from_isr(change),
             VolumeCommand::AddToIsr(change) => self.add_to_isr(change),
+            VolumeCommand::ResizeImport { volume, key, size } => self.resize_import(*volume, *key, *size),
             VolumeCommand::ResizeVolume { volume, size } => self.resize_volume(*volume, *size),
             VolumeCommand::LimitVolume { volume, limits } => self.limit_volume(*volume, *limits),
             VolumeCommand::ServeVolume { volume, host, listen } => self.serve_volume(*volume, *host, listen),
@@ -109,6 +110,7 @@ fn used_as_disk(state: &PoolState, command: &VolumeCommand) -> Option<VolumeId> 
 pub(crate) fn volume_feature(command: &VolumeCommand) -> Feature {
     match command {
         VolumeCommand::SetVolume(_) => Feature::Changes,
+        VolumeCommand::ResizeImport { .. } => Feature::WarmImports,
         VolumeCommand::RaiseReplicas => Feature::WantedReplicas,
         VolumeCommand::RecoverVolume(_) => Feature::ChosenCopies,
         VolumeCommand::ReportInventory(_) | VolumeCommand::SkipInventoryReport { .. } => {

@@ -105,6 +105,9 @@ impl Change<'_> {
             ..Volume::unused(id, name, size, stores, replicas_wanted, isr)
         };
         let message = match wanted - initial {
+            0 if initial == 1 && self.state.has_feature(Feature::WarmImports) => {
+                format!("created, {size} on 1 host")
+            }
             0 => format!("created, {size} on {initial} hosts"),
             _ => format!(
                 "created, {size}, with {initial} of {replicas_wanted} replicas while hosts are unavailable"

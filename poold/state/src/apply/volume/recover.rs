@@ -96,6 +96,7 @@ impl Change<'_> {
         self.check_replica_complete(copy, given_up, format!("volume {name}"))?;
         self.drop_service(copy.volume)?;
         self.recover_from_replica(copy)?;
+        self.discard_import_checkpoint(copy.volume)?;
         let host = self.state.store_name(copy.store);
         let (partial, by) = (if copy.is_half_made { "partial " } else { "" }, self.principal);
         let message = self.state.wording(

@@ -28,6 +28,17 @@ pub(crate) enum VolumeAfterTransfer {
 }
 
 impl PoolState {
+    /// Returns the volume's transfer session if it has this key.
+    pub(crate) fn transfer_session(
+        &self,
+        id: VolumeId,
+        key: TransferKey,
+    ) -> Result<TransferSession, Rejection> {
+        let volume = self.volume(id)?;
+        let session = volume.service.as_ref().and_then(|it| it.transfer_session).filter(|it| it.key == key);
+        session.ok_or_else(|| VolumeRejection::TransferSessionEnded { volume: volume.name.clone() }.into())
+    }
+
     /// Picks the host whose daemon fills a volume: the least busy reachable host with an in-sync replica, other than
     /// `lost`.
     fn host_for_copy(&self, id: VolumeId, lost: Option<HostId>) -> Option<HostId> {
@@ -59,6 +70,14 @@ impl Change<'_> {
         Ok(outcome)
     }
 
+    /// Sets the size of a volume that is imported from a stream. Its daemon has written nothing beyond that size.
+    pub(crate) fn resize_import(&mut self, id: VolumeId, key: TransferKey, size: ByteCount) -> Applied {
+        super::lifecycle::check_size(size)?;
+        self.state.transfer_session(id, key)?;
+        self.volume_mut(id)?.size = size;
+        Ok(Outcome::Volume(id))
+    }
+
     /// Completes the disk imports and creates the VM in one Raft log entry. If the client or daemon fails, either the
     /// VM exists with all its disks, or the disks are deleted as after any failed import.
     pub(crate) fn import_vm(&mut self, create: &CreateVm, disks: &[ImportedDisk]) -> Applied {
@@ -66,7 +85,8 @@ impl Change<'_> {
             self.end_transfer_session_by_key(disk.volume, disk.key, &TransferEnd::Done)?;
         }
         self.mark_own_disks(disks.iter().map(|disk| disk.volume))?;
-        let imported = disks.iter().map(|disk| DiskSpec::from(disk.volume));
+        let volumes = disks.iter().map(|disk| disk.volume);
+        let imported = volumes.filter(|it| Some(*it) != create.spec.firmware_volume()).map(DiskSpec::from);
         let disks = imported.chain(create.spec.disks.iter().copied()).collect();
         self.create_vm(&CreateVm { name: create.name.clone(), spec: VmSpec { disks, ..create.spec.clone() } })
     }
@@ -131,7 +151,7 @@ impl Change<'_> {
         Ok(Outcome::Task(task))
     }
 
-    fn begin_transfer_session(
+    pub(crate) fn begin_transfer_session(
         &mut self,
         id: VolumeId,
         host: HostId,
@@ -143,6 +163,7 @@ impl Change<'_> {
         let word = match transfer_session.purpose {
             TransferPurpose::Import | TransferPurpose::Copy { .. } => "fills",
             TransferPurpose::Export => "reads",
+            TransferPurpose::Update => "updates",
         };
         self.service_event(
             id,
@@ -157,17 +178,7 @@ impl Change<'_> {
         key: TransferKey,
         end: &TransferEnd,
     ) -> Applied {
-        let volume = self.state.volume(id)?;
-        let transfer_session = volume
-            .service
-            .as_ref()
-            .and_then(|service| service.transfer_session)
-            .filter(|transfer_session| transfer_session.key == key);
-        let task = transfer_session
-            .ok_or_else(|| {
-                Rejection::Volume(VolumeRejection::TransferSessionEnded { volume: volume.name.clone() })
-            })?
-            .task;
+        let task = self.state.transfer_session(id, key)?.task;
         let end = match end {
             TransferEnd::Done => TaskState::Done,
             TransferEnd::Failed { problem } => TaskState::Failed { problem: truncate_text(problem) },

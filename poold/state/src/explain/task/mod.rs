@@ -137,7 +137,7 @@ impl PoolState {
     fn copied_snapshot(&self, id: VolumeId) -> Option<SnapshotId> {
         match self.volumes.get(&id)?.service.as_ref()?.transfer_session?.purpose {
             TransferPurpose::Copy { snapshot } => Some(snapshot),
-            TransferPurpose::Import | TransferPurpose::Export => None,
+            TransferPurpose::Import | TransferPurpose::Export | TransferPurpose::Update => None,
         }
     }
 

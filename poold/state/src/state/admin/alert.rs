@@ -75,6 +75,14 @@ pub enum AlertKind {
     LinkDown,
     /// The quorum or a volume depends on one zone.
     ZoneAtRisk,
+    /// The router of a private network does not work.
+    RouterDown,
+    /// A container's file system is nearly full.
+    ContainerVolumeFull,
+    /// A VM's process ignores its firewall or NIC options.
+    PolicyUnenforced,
+    /// VMs have a machine type that a later QEMU will drop.
+    MachineTypeDeprecated,
 }
 
 impl AlertKind {

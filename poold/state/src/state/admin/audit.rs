@@ -19,6 +19,9 @@ pub struct AuditRecord {
     pub action: String,
     /// The affected object, such as `vm web1`.
     pub object: String,
+    /// The command that was run in a container.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub detail: String,
 }
 
 /// The most recent audit records, oldest first.

@@ -1,5 +1,6 @@
 //! A host's support for q35 VMs.
 
+use crate::form::is_default;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
@@ -15,6 +16,9 @@ pub struct QemuSupport {
     pub libtpms: Option<String>,
     /// The reason why QEMU can't be used; empty if it can.
     pub problem: String,
+    /// The machine types that a later QEMU will drop.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub deprecated_types: BTreeSet<String>,
 }
 
 impl QemuSupport {

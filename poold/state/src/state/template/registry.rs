@@ -14,4 +14,7 @@ pub struct Registry {
     pub plain_http: bool,
     /// CAs that are trusted in addition to the host's.
     pub ca_pem: String,
+    /// The scopes of the limited roles that may use the login. `None` means all.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub shared_with: Option<Vec<types::labels::Labels>>,
 }

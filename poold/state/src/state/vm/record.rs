@@ -22,7 +22,7 @@ use crate::state::metadata::Metadata;
 use crate::{
     form::is_default,
     spec::{HaPolicy, Setting, TakesEffect, VmSpec},
-    state::{ContainerRecord, LibtpmsRelease, MemoryStage, StoredMemory},
+    state::{ContainerRecord, LibtpmsRelease, MemoryStage, StoredMemory, VmImport},
 };
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeSet, fmt};
@@ -136,6 +136,8 @@ pub struct Vm {
     /// Whether the target of an aborted migration may have run at the next epoch, which a boot must then skip.
     #[serde(default, skip_serializing_if = "is_default")]
     pub next_epoch_is_used: bool,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub import: Option<Box<VmImport>>,
 }
 
 /// Whether a guest has read its seed disk, which only cloud-init does.
@@ -233,6 +235,8 @@ pub enum VmState {
     Recovering,
     /// The VM should be running but is not.
     Failed,
+    /// The VM awaits the cutover from another platform.
+    Importing,
 }
 
 impl VmState {
@@ -249,6 +253,7 @@ impl VmState {
             Self::Migrating => "migrating",
             Self::Recovering => "recovering",
             Self::Failed => "failed",
+            Self::Importing => "importing",
         }
     }
 }
@@ -278,6 +283,7 @@ impl Vm {
             start_cause: StartCause::Operator,
             older_process: None,
             next_epoch_is_used: false,
+            import: None,
             failures: 0,
             not_before_ms: 0,
             problem: None,

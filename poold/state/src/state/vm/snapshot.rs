@@ -47,6 +47,8 @@ pub struct VmSnapshot {
     /// Set once the snapshot of a container is complete.
     #[serde(default, skip_serializing_if = "is_default")]
     pub container: Option<Box<SnapshotContainer>>,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub description: String,
 }
 
 /// One disk of a VM snapshot.

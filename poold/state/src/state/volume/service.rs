@@ -70,6 +70,8 @@ pub enum TransferPurpose {
     },
     /// The volume is being read for an export.
     Export,
+    /// A pass of a VM's import is writing to the volume, which survives a failure.
+    Update,
 }
 
 /// The address at which a volume is served over NBD.
@@ -99,7 +101,7 @@ impl TransferPurpose {
     pub fn fills(self) -> bool {
         match self {
             Self::Import | Self::Copy { .. } => true,
-            Self::Export => false,
+            Self::Export | Self::Update => false,
         }
     }
 }

@@ -135,6 +135,7 @@ impl Engine for BuiltinEngine {
             seed_reads: self.machine.seed_reads(),
             addresses: self.machine.learned_addresses().into_iter().map(nic).collect(),
             boot_notes: self.machine.boot_notes().to_vec(),
+            reboot_state: None,
         }
     }
 

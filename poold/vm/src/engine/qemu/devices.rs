@@ -3,6 +3,7 @@
 use super::nic::NicRelay;
 use super::volume::Volume;
 use guest_io::{DevicePlugState, DevicePosition};
+use qemu::command_line::CpuIdentity;
 use qemu::command_line::devices::{Disk, Nic};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
@@ -102,6 +103,14 @@ pub(super) struct Layout {
     pub(super) devices: Vec<Device>,
     /// Size of the seed disk, if the guest booted with one.
     pub(super) seed_bytes: Option<u64>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) cpu_identity: Option<CpuIdentity>,
+    /// A guest that release 0.3 booted may use all NIC offloads of its machine type.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) limits_offloads: bool,
+    /// Number of bridges for named NICs, which stay when a NIC is removed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) nic_buses: Option<u8>,
 }
 
 impl Layout {

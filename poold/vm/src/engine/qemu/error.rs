@@ -34,6 +34,14 @@ pub enum QemuError {
     SlotTaken,
     #[error("KVM has stopped the guest after an internal error")]
     Internal,
+    #[error(
+        "the UEFI variable store is damaged, or too full for the new certificates: use `--update-keys=off`"
+    )]
+    KeyUpdate,
+    #[error(
+        "the screen is frozen while a disk has no free space: delete volumes or snapshots, or add a disk"
+    )]
+    ScreenWithoutSpace,
 }
 
 /// Returns a function that wraps an I/O error of `action`.

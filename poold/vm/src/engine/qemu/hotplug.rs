@@ -63,7 +63,7 @@ impl Hotplug for QemuEngine {
         config: NetConfig,
         tap: OwnedFd,
     ) -> Result<(), EngineError> {
-        let nic = Nic { position, model, mac: config.mac, mtu: config.mtu, boot_index: None };
+        let nic = Nic { position, model, mac: config.mac, mtu: config.mtu, boot_index: None, name: None };
         let tap = Tap::new(tap).map_err(failed("attach a tap"))?;
         let [link, private_tap] = self.keeper.open(&Request::OpenLink { position })?;
         let relay = NicRelay::start(config, tap, link, self.io.clone())?;

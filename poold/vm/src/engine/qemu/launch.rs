@@ -16,8 +16,8 @@ use guest_io::tap::Tap;
 use guest_net::NetConfig;
 use nix::sys::memfd::{MFdFlags, memfd_create};
 use proto::pc::{BootDevice, Firmware};
-use qemu::command_line::devices::{Disk, Nic};
-use qemu::command_line::{self, Backends, FirmwareFds, Kernel, NicBackend, Start};
+use qemu::command_line::devices::{Disk, Nic, without_newer_offloads};
+use qemu::command_line::{self, Backends, FirmwareFds, Kernel, Machine, NicBackend, Start, nic_names};
 use qemu::firmware::{FirmwareFile, FirmwareImage, IMAGE_BYTES_MAX};
 use qemu::qmp::commands::{Capabilities, QueryCpus};
 use std::fs::File;
@@ -64,11 +64,18 @@ impl Resources {
                     mac: nic.mac,
                     mtu: nic.mtu,
                     boot_index,
+                    name: config.nic_names.get(usize::from(*position)).copied().flatten(),
                 })
             },
         );
         let devices = disks.chain(nics).map(|hardware| Device::new(hardware, Backend::None)).collect();
-        Layout { devices, seed_bytes: self.seed_bytes }
+        Layout {
+            devices,
+            seed_bytes: self.seed_bytes,
+            cpu_identity: config.machine.cpu_identity.clone(),
+            limits_offloads: true,
+            nic_buses: nic_names::bus_count(&config.nic_names),
+        }
     }
 }
 
@@ -89,11 +96,23 @@ impl QemuEngine {
         let mut fds = InheritedFds::default();
         let (kernel, kernel_copy) =
             self.open_kernel(&mut fds).map_err(failed("read the kernel or the initrd"))?.unzip();
-        let backends =
+        let mut backends =
             Backends { kernel, ..self.connect(resources, &mut layout, loader.as_deref(), &mut fds)? };
+        if let Some(table) = nic_names::slot_table(backends.nics.iter().map(|it| &it.nic)) {
+            backends.slot_table =
+                Some(fds.add(memory_file(&table[..]).map_err(failed("copy an ACPI table"))?));
+        }
+        let machine = &Machine { cpu_identity: layout.cpu_identity.clone(), ..self.config.machine.clone() };
+
+        let mut arguments = command_line::arguments(machine, &backends, self.keeper.accelerator, start);
+        if layout.limits_offloads {
+            arguments.extend(without_newer_offloads(&machine.machine_type));
+        }
         *lock(&self.layout) = layout;
-        let machine = &self.config.machine;
-        let arguments = command_line::arguments(machine, &backends, self.keeper.accelerator, start);
+        if start == Start::Boot {
+            arguments
+                .extend(self.config.reboot_state.arguments(machine.timezone.as_deref(), self.config.tpm));
+        }
         let events = self.qmp.subscribe();
         self.keeper.spawn(Program::Qemu, arguments, machine.timezone.clone(), fds)?;
         if let Err(error) = self.wait_until_ready() {
@@ -143,6 +162,8 @@ impl QemuEngine {
             cdroms: cdroms.into_iter().map(|medium| medium.map(|socket| fds.add(socket))).collect(),
             seed: seed.transpose()?.map(|socket| fds.add(socket)),
             nics: Vec::new(),
+            nic_buses: layout.nic_buses,
+            slot_table: None,
         };
         let (disks, mut nics) = (resources.disks, resources.nics);
         for Device { hardware, presence, backend } in &mut layout.devices {
@@ -197,6 +218,9 @@ impl QemuEngine {
         let (code, store) = (fds.add(firmware_file(image, code)?), image.get(variables)?);
         // An incoming guest replaces the template with its own variables.
         nvram.prepare_variables(&VariablesTemplate { store, secure_boot, loader })?;
+        if secure_boot && self.config.update_keys {
+            nvram.add_certificates(store)?;
+        }
         let variables = fds.add(serve(&self.runtime, Medium::Variables(nvram.clone()), store.len() as u64)?);
         Ok(FirmwareFds::Uefi { code, variables })
     }

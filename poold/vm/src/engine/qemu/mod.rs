@@ -22,6 +22,7 @@ pub(super) mod migration;
 mod nic;
 mod nvram;
 mod os;
+mod packet_socket;
 mod ports;
 mod run;
 mod saved;
@@ -50,6 +51,7 @@ use proto::pc::{DiskModel, DisplayProtocol, Firmware, NicModel};
 use qemu::command_line::Machine;
 use qemu::qmp::Qmp;
 use qemu::qmp::commands::PressPowerButton;
+use qemu::reboot::RebootState;
 use run::RunState;
 use std::fs::File;
 use std::os::unix::net::UnixStream;
@@ -79,7 +81,11 @@ pub struct PcConfig {
     /// The models of the disks and NICs, in device order.
     pub disk_models: Vec<DiskModel>,
     pub nic_models: Vec<NicModel>,
+    /// The name for the NIC at each position.
+    pub nic_names: Vec<Option<proto::pc::NicName>>,
     pub wait_for_viewer: bool,
+    pub reboot_state: RebootState,
+    pub update_keys: bool,
 }
 
 /// What the QEMU engine needs besides the common [`EngineConfig`].
@@ -119,6 +125,8 @@ pub struct QemuEngine {
     vcpu_stats: Mutex<Vec<File>>,
     /// `None` once the exit was reported, or QEMU was killed.
     on_exit: Mutex<Option<OnExit>>,
+    /// Set when the guest has rebooted.
+    reboot_state: Mutex<Option<RebootState>>,
 }
 
 impl QemuEngine {
@@ -172,6 +180,7 @@ impl QemuEngine {
             serial,
             agent: PortLink::new(),
             vcpu_stats: Mutex::default(),
+            reboot_state: Mutex::default(),
             on_exit: Mutex::new(Some(config.on_exit)),
         }))
     }
@@ -213,6 +222,10 @@ impl Engine for QemuEngine {
     }
 
     fn open_screen(&self, protocol: DisplayProtocol, password: &str) -> Result<UnixStream, EngineError> {
+        // The pause makes QEMU's main loop wait for the stalled writes.
+        if !self.disks_without_space().is_empty() {
+            return Err(QemuError::ScreenWithoutSpace.into());
+        }
         Ok(self.connect_viewer(protocol, password)?)
     }
 
@@ -269,6 +282,7 @@ impl Engine for QemuEngine {
                 .map(|(nic, relay)| NicAddresses { mac: nic.mac, addresses: relay.addresses() })
                 .collect(),
             boot_notes: Vec::new(),
+            reboot_state: lock(&self.reboot_state).as_ref().map(RebootState::encode),
         }
     }
 

@@ -5,14 +5,16 @@
 
 use super::error::{QemuError, failed};
 use super::os::{lock, spawn_relay, wait};
+use super::packet_socket::{self, LINK_HEADER_BYTES};
 use super::volume::IoControl;
 use guest_io::tap::{HEADER_BYTES, Received, Tap};
-use guest_net::guard::{self, Verdict};
+use guest_net::guard::Verdict;
 use guest_net::snooping::{self, LearnedAddresses};
 use guest_net::{LinkState, NetConfig, dhcp, frame};
 use nix::poll::PollFlags;
+use proto::traffic::Direction;
 use std::fs::File;
-use std::io::{self, ErrorKind, IoSlice, IoSliceMut, Read as _, Write as _};
+use std::io::{self, ErrorKind, IoSlice, Write as _};
 use std::net::{IpAddr, Shutdown};
 use std::os::fd::AsFd as _;
 use std::os::unix::net::UnixStream;
@@ -20,8 +22,6 @@ use std::sync::{Arc, Mutex};
 
 /// Maximum size of a frame, as in QEMU.
 const FRAME_BYTES_MAX: usize = 68 << 10;
-/// Size of a packet socket's virtio header, which lacks the last field of the tap's.
-const LINK_HEADER_BYTES: usize = 10;
 
 /// The host side of a NIC.
 pub(super) struct NicRelay {
@@ -66,9 +66,13 @@ impl NicRelay {
     }
 
     pub(super) fn announce(&self) {
-        frame::announcements(self.config.mac, self.config.identity().ip)
+        frame::announcements(self.config.mac, self.config.ip())
             .iter()
             .for_each(|frame| self.send(&with_header(frame)));
+    }
+
+    pub(super) fn filter(&self) -> &guest_net::NicFilter {
+        &self.config.filter
     }
 
     pub(super) fn addresses(&self) -> Vec<IpAddr> {
@@ -83,13 +87,9 @@ impl NicRelay {
         let mut packet = vec![0; HEADER_BYTES + FRAME_BYTES_MAX];
         loop {
             wait(&self.stop.0, PollFlags::empty(), Some(self.link.as_fd()))?;
-            let (header, frame) = packet.split_at_mut(HEADER_BYTES);
-            match (&self.link)
-                .read_vectored(&mut [&mut header[..LINK_HEADER_BYTES], frame].map(IoSliceMut::new))
-            {
-                Ok(length) => {
-                    self.transmit(&packet[..HEADER_BYTES + length.saturating_sub(LINK_HEADER_BYTES)])
-                }
+            std::thread::sleep(self.config.filter.delay(Direction::Out));
+            match packet_socket::receive(&self.link, &mut packet) {
+                Ok(packet) => self.transmit(packet),
                 // A frame with an offload that the header can't express is dropped with EINVAL.
                 Err(error) if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::InvalidInput) => {}
                 Err(error) => return Err(error),
@@ -101,6 +101,7 @@ impl NicRelay {
         let mut packet = vec![0; HEADER_BYTES + FRAME_BYTES_MAX];
         loop {
             wait(&self.stop.0, PollFlags::empty(), Some(self.tap.as_fd()))?;
+            std::thread::sleep(self.config.filter.delay(Direction::In));
             match self.tap.receive(&mut packet) {
                 Received::Frame(length) => self.deliver(&packet[..length.min(packet.len())]),
                 Received::Nothing => {}
@@ -111,7 +112,7 @@ impl NicRelay {
 
     fn transmit(&self, packet: &[u8]) {
         let (NetConfig { mac, addressing, mtu, .. }, frame) = (&self.config, &packet[HEADER_BYTES..]);
-        match guard::judge(frame, self.config.identity()) {
+        match self.config.judge(frame) {
             Verdict::Pass => {
                 self.send(packet);
                 self.learn(snooping::of_sent(frame));
@@ -121,7 +122,7 @@ impl NicRelay {
                     self.deliver(&with_header(&reply));
                 }
             }
-            Verdict::Drop(reason) => tracing::debug!(reason, "the guard dropped a guest's frame"),
+            Verdict::Drop(reason) => tracing::debug!(?reason, "the guard dropped a guest's frame"),
         }
     }
 

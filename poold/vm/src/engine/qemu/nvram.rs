@@ -118,6 +118,12 @@ impl NvramStore {
         Ok(())
     }
 
+    /// Adds the Secure Boot certificates of a template that the variables lack.
+    pub(super) fn add_certificates(&self, template: &[u8]) -> Result<(), QemuError> {
+        let store = variables::with_certificates(&lock(&self.content).variables, template);
+        store.and_then(|store| self.write_variables(0, &store)).ok_or(QemuError::KeyUpdate)
+    }
+
     pub(super) fn has_variables(&self) -> bool {
         !lock(&self.content).variables.is_empty()
     }

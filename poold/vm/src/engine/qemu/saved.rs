@@ -21,6 +21,9 @@ struct HostState {
     addresses: Vec<(u8, Vec<IpAddr>)>,
     /// The firmware volume's newest record, which saves a read during the downtime.
     nvram: Option<Bytes>,
+    /// The connection tables of the NICs that have a firewall, by position.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    connections: Vec<(u8, Bytes)>,
 }
 
 impl QemuEngine {
@@ -49,7 +52,12 @@ impl QemuEngine {
 
     /// Returns the state of the devices' host sides. The VM must be paused and drained.
     pub fn save_host_state(&self) -> Vec<u8> {
+        let connections = lock(&self.layout)
+            .nics()
+            .filter_map(|(nic, relay)| Some((nic.position, relay.filter().save()?.into())))
+            .collect();
         let state = HostState {
+            connections,
             console: self.serial.flush().history(),
             seed: self.seed.save(),
             is_agent_port_open: self.agent.session().is_some(),
@@ -76,6 +84,11 @@ impl QemuEngine {
         self.seed.restore(&state.seed);
         self.agent.set_open(state.is_agent_port_open);
         self.plugged_memory.store(state.plugged_memory_bytes, Ordering::SeqCst);
+        for (position, connections) in state.connections {
+            if let Some((_, relay)) = lock(&self.layout).nics().find(|(nic, _)| nic.position == position) {
+                relay.filter().restore(&connections).map_err(|_| QemuError::SavedState)?;
+            }
+        }
         for (position, addresses) in state.addresses {
             if let Some((_, relay)) = lock(&self.layout).nics().find(|(nic, _)| nic.position == position) {
                 relay.learn(addresses);

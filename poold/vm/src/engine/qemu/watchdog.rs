@@ -10,6 +10,7 @@ use crate::frame::stop::QUIESCE_TIMEOUT;
 use qemu::command_line::AGENT_PORT_ID;
 use qemu::qmp::commands::{QueryStatus, Quit};
 use qemu::qmp::{Event, QmpError, REPLY_TIMEOUT};
+use qemu::reboot::RebootState;
 use std::convert::Infallible;
 use std::fmt::Display;
 use std::sync::atomic::Ordering;
@@ -109,6 +110,10 @@ impl QemuEngine {
         if !matches!(exit, EngineExit::Crash { .. }) {
             // QEMU answers after it has finished the guest's disk requests. A failure is like a power cut.
             let _ = self.qmp.send(&QueryStatus {}).and_then(|query| query.wait(QUIESCE_TIMEOUT));
+        }
+        if matches!(exit, EngineExit::Reboot) {
+            let state = RebootState::read(&self.qmp, self.config.machine.timezone.clone(), self.config.tpm);
+            *lock(&self.reboot_state) = Some(state);
         }
         self.kill();
         self.serial.flush();

@@ -56,7 +56,11 @@ impl NicChanges {
         let here = vm.nics_with_slots();
         let missing = here.iter().filter(|(mac, _)| !wanted.iter().any(|nic| nic.config.mac == *mac));
         let mut steps: Vec<_> = missing.map(|(_, place)| Step::Pull(*place)).collect();
-        for nic in wanted {
+        for mut nic in wanted {
+            // A repeated request must plug the filter whose policy the VM keeps up to date.
+            if let Some(known) = vm.spec.nics.iter().find(|known| known.mac == nic.config.mac) {
+                nic.config.filter = known.filter.clone();
+            }
             match (state(nic.place), nic.is_leaving) {
                 (Some(DevicePlugState::Leaving), true) | (None, true) => {}
                 (Some(_), true) => steps.push(Step::Release(nic.place)),

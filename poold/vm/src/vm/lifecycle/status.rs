@@ -53,6 +53,7 @@ impl Process {
                 status.nics = nics.filter(|nic| !nic.addresses.is_empty()).collect();
                 status.agent = agent.map(agent_status);
                 status.memory_bytes = guest.memory.0;
+                status.reboot_state = guest.reboot_state.unwrap_or_default();
                 status.cards = vm.plugged_nics().iter().map(|mac| mac.0.to_vec()).collect();
                 let name = |path: Option<PathBuf>| Some(path?.file_name()?.to_str()?.to_owned());
                 status.cdroms =
@@ -77,6 +78,7 @@ impl Process {
             status: None,
             // Leave the NIC statistics empty, because the daemon collects them itself.
             nics: Vec::new(),
+            filters: self.vm("Stats")?.filter_stats(),
         })
     }
 }

@@ -1,7 +1,9 @@
 //! Validation of NIC configurations.
 
 use crate::request::{Refusal, check};
-use guest_net::{Addressing, Ipv6Use, NetConfig};
+use guest_net::{Addressing, Ipv6Use, NetConfig, NicFilter, NicPolicy};
+use proto::firewall::PeerGroup;
+use proto::traffic::{SyntaxError, parse_all};
 use proto::{MacAddress, v1};
 use std::net::Ipv4Addr;
 use std::num::NonZeroU16;
@@ -25,12 +27,16 @@ pub fn from_message(nic: &v1::NicConfig) -> Result<NetConfig, Refusal> {
         "off" => Ipv6Use::Off,
         // An older daemon sends no IPv6 mode, so default to `Lan` for a NIC without a pool-assigned address.
         "" if nic.ip.is_empty() => Ipv6Use::Lan,
-        _ => Ipv6Use::LinkLocal,
+        text => text.parse().map_or(Ipv6Use::LinkLocal, Ipv6Use::Prefix),
     };
     check(nic.mtu == 0 || nic.mtu >= MTU_MIN, "nics.mtu", || format!("{} is below {MTU_MIN}", nic.mtu))?;
     let mtu = u16::try_from(nic.mtu.min(MTU_MAX)).ok().and_then(NonZeroU16::new);
+    let filter = NicFilter::default();
+    if let Some(message) = &nic.policy {
+        filter.set_policy(policy(message)?);
+    }
     if nic.ip.is_empty() {
-        return Ok(NetConfig { mac, addressing: None, ipv6, mtu });
+        return Ok(NetConfig { mac, addressing: None, ipv6, mtu, filter });
     }
     let subnet = nic.subnet.parse().map_err(|_| Refusal::Invalid {
         field: "nics.subnet",
@@ -41,7 +47,32 @@ pub fn from_message(nic: &v1::NicConfig) -> Result<NetConfig, Refusal> {
     let ip = address("nics.ip", &nic.ip)?;
     // Convert the VM's name, which is not necessarily a valid host name.
     let host_name = if nic.host_name.is_empty() { String::new() } else { seed::host_name_of(&nic.host_name) };
-    Ok(NetConfig { mac, addressing: Some(Addressing { ip, subnet, gateway, dns, host_name }), ipv6, mtu })
+    Ok(NetConfig {
+        mac,
+        addressing: Some(Addressing { ip, subnet, gateway, dns, host_name, domain: nic.domain.clone() }),
+        ipv6,
+        mtu,
+        filter,
+    })
+}
+
+/// Validates and converts the options and firewall rules of a NIC.
+///
+/// # Errors
+/// A field is invalid.
+pub fn policy(message: &v1::NicPolicy) -> Result<NicPolicy, Refusal> {
+    let invalid = |error: SyntaxError| Refusal::Invalid { field: "nics.policy", problem: error.to_string() };
+    let group = |it: &v1::PeerGroup| {
+        Ok(PeerGroup {
+            prefixes: parse_all(&it.prefixes)?,
+            inbound: parse_all(&it.inbound)?,
+            outbound: parse_all(&it.outbound)?,
+        })
+    };
+    Ok(NicPolicy {
+        options: message.options.clone().unwrap_or_default().parse().map_err(invalid)?,
+        firewall: message.firewall.iter().map(group).collect::<Result<_, _>>().map_err(invalid)?,
+    })
 }
 
 fn address(field: &'static str, text: &str) -> Result<Ipv4Addr, Refusal> {
@@ -63,6 +94,7 @@ mod tests {
             host_name: "web1".to_owned(),
             ipv6: String::new(),
             mtu: 1450,
+            ..v1::NicConfig::default()
         }
     }
 

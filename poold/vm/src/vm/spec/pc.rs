@@ -6,9 +6,10 @@ use crate::engine::qemu::PcConfig;
 use crate::request::{Refusal, check};
 use guest_io::MachineBus;
 use proto::page::whole_size;
-use proto::pc::{CDROMS_MAX, FIRMWARE_VOLUME_BYTES, Firmware, UnknownChoice, is_machine_type};
+use proto::pc::{CDROMS_MAX, CpuModel, FIRMWARE_VOLUME_BYTES, Firmware, UnknownChoice, is_machine_type};
 use proto::{ByteCount, v1};
-use qemu::command_line::Machine;
+use qemu::command_line::{CpuIdentity, Machine};
+use qemu::reboot::RebootState;
 use std::path::PathBuf;
 use std::str::FromStr;
 
@@ -64,6 +65,8 @@ pub(super) fn from_message(
         machine_type: pc.machine_type.clone(),
         vcpus: spec.vcpus,
         cpu: spec.cpu,
+        cpu_identity: (choice::<CpuModel>("pc.cpu_model", &pc.cpu_model)? == CpuModel::Host)
+            .then(CpuIdentity::of_this_host),
         memory: spec.memory,
         hotplug_memory: ByteCount(whole_size(spec.memory, spec.memory_max, spec.pages).0 - spec.memory.0),
         pages: spec.pages,
@@ -72,6 +75,7 @@ pub(super) fn from_message(
         display: choice("pc.display", &pc.display)?,
         boot: choices("pc.boot", &pc.boot, pc.boot.len())?,
         uuid,
+        serial_number: given(&pc.serial_number),
         generation: if spec.generation == [0; 16] { uuid } else { spec.generation },
         timezone: given(&pc.timezone),
         disk_profile: choice("pc.disk_profile", &pc.disk_profile)?,
@@ -88,6 +92,9 @@ pub(super) fn from_message(
         cdroms: cdroms(&pc.cdrom_paths, views)?,
         disk_models: choices("pc.disk_models", &pc.disk_models, spec.disks.len())?,
         nic_models: choices("pc.nic_models", &pc.nic_models, spec.nics.len())?,
+        reboot_state: RebootState::decode(&pc.reboot_state),
+        nic_names: proto::pc::NicName::parse_list(&pc.nic_names).unwrap_or_default(),
+        update_keys: pc.update_keys,
         wait_for_viewer: pc.wait_for_viewer,
     })
 }

@@ -5,7 +5,7 @@ use crate::confine::SandboxPaths;
 use crate::request::{Refusal, check};
 use guest_io::SeedState;
 use guest_net::NetConfig;
-use proto::v1;
+use proto::{pc::GuestOs, v1};
 use seed::{
     KEYS_BYTES_MAX, KeyReset, NETWORK_CONFIG_BYTES_MAX, REWRITE_NETWORK_ARGUMENT, Seed, USER_DATA_BYTES_MAX,
     host_name_of,
@@ -28,7 +28,8 @@ pub fn of_config(
     views: &SandboxPaths,
 ) -> Result<Option<guest_io::Seed>, Refusal> {
     let Some(v1::MachineContainer { tools_path, settings }) = &config.container else {
-        return config.seed.as_ref().map(|seed| cloud_init(seed, nics)).transpose();
+        let is_windows = config.pc.as_ref().is_some_and(|pc| pc.os == GuestOs::Windows.as_str());
+        return config.seed.as_ref().map(|seed| cloud_init(seed, nics, is_windows)).transpose();
     };
     check(settings.len() <= SETTINGS_BYTES_MAX, "container.settings", || {
         format!("{} bytes exceed the limit of {SETTINGS_BYTES_MAX}", settings.len())
@@ -46,7 +47,11 @@ pub fn of_config(
     }))
 }
 
-fn cloud_init(message: &v1::MachineSeed, nics: &[NetConfig]) -> Result<guest_io::Seed, Refusal> {
+fn cloud_init(
+    message: &v1::MachineSeed,
+    nics: &[NetConfig],
+    is_windows: bool,
+) -> Result<guest_io::Seed, Refusal> {
     check(!message.instance_id.is_empty(), "seed.instance_id", || "is missing".to_owned())?;
     let resets = message.key_resets.iter().flat_map(|it| it.ssh_keys.iter().chain([&it.user]));
     let sizes = [
@@ -82,7 +87,7 @@ fn cloud_init(message: &v1::MachineSeed, nics: &[NetConfig]) -> Result<guest_io:
         network_changed: message.network_changed,
         key_resets: message.key_resets.iter().map(reset).collect(),
     };
-    let image = seed.image();
+    let image = if is_windows { seed.windows_image() } else { seed.image() };
     let extents = image.extents.into_iter().map(|extent| (extent.offset, extent.data));
     let disk = SeedState::new(image.bytes, image.settings_offset, extents);
     Ok(guest_io::Seed { disk, base: None, uuid: seed.machine_uuid() })

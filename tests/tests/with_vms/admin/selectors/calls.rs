@@ -73,6 +73,7 @@ VmService/Stats                OK               {"ref": "$-vm"}
 VmService/Pause                OK               {"vm": "$-vm"}
 VmService/Resume               OK               {"vm": "$-vm"}
 VmService/Suspend              OK               {"vm": "$-vm"}
+VmService/UpdateImport         VM_NOT_IMPORTING {"begin": {"vm": "$-vm"}}
 VmService/Wake                 OK               {"vm": "$-vm"}
 VmService/Reboot               OK               {"vm": "$-vm", "force": true}
 VmService/Stop                 OK               {"vm": "$-vm", "force": true}
@@ -94,6 +95,16 @@ MetadataService/Set            OK               {"template": "$-template", "labe
 ContainerService/Update        NOT_A_CONTAINER  {"vm": "$-vm"}
 SecretService/Create           team             {"name": "password", "content": "c2VzYW1l"}
 SecretService/List             password         {}
+SecretService/Compare          equal            {"name": "password", "content": "c2VzYW1l"}
+FirewallService/Create         team             {"name": "rules", "inbound": ["tcp/80"]}
+FirewallService/Set            tcp/81           {"name": "rules", "inbound": {"rules": ["tcp/81"]}}
+FirewallService/Show           tcp/81           {"ref": "rules"}
+FirewallService/List           rules            {}
+FirewallService/Explain        reasons          {"from": "192.0.2.1", "to": "192.0.2.2", "service": "icmp"}
+FirewallService/Delete         OK               {"name": "rules"}
+NetworkService/Create          private          {"name": "back", "private": {"exit": "none"}}
+NetworkService/Set             ula              {"network": "back", "ipv6": "ula"}
+NetworkService/Delete          OK               {"network": "back"}
 SecretService/Delete           OK               {"name": "password"}
 
 TemplateService/Show           OK               {"ref": "$-template@1"}

@@ -5,6 +5,7 @@ use crate::memory::GuestRam;
 use guest_io::tap::HEADER_BYTES;
 use std::io::{Read as _, Write as _};
 use std::sync::Arc;
+use std::sync::atomic::{Ordering, fence};
 use virtio_queue::{DescriptorChain, Queue, QueueT};
 use vm_memory::{Bytes as _, GuestAddress};
 
@@ -18,6 +19,10 @@ const BUFFERS_OFFSET: usize = 10;
 const USED_HEADER_BYTES: u64 = 4;
 const USED_ELEMENT_BYTES: u64 = 8;
 
+/// The same for the available ring, which `used_event` follows.
+const AVAIL_HEADER_BYTES: u64 = 4;
+const AVAIL_ELEMENT_BYTES: u64 = 2;
+
 /// A protocol violation by the guest's network driver.
 #[derive(Debug, thiserror::Error)]
 pub enum QueueError {
@@ -30,27 +35,30 @@ pub enum QueueError {
     /// The guest's driver supplied a receive buffer of length zero.
     #[error("zero-length receive buffer")]
     EmptyBuffer,
-    /// Writing the virtqueue's used ring in guest memory failed.
-    #[error("the used ring can't be written: {0}")]
+    /// Accessing a ring in guest memory failed.
+    #[error("a ring can't be accessed: {0}")]
     Ring(#[from] vm_memory::GuestMemoryError),
 }
 
 /// Tracks the additions to a used ring since the guest was last notified.
 #[derive(Debug, Default)]
 pub struct Signal {
-    added: bool,
-    /// Whether used ring entries were added outside the virtqueue's own accounting, so the guest must be notified
-    /// unconditionally.
-    certain: bool,
+    /// The virtqueue's own count misses all but the last buffer of a frame.
+    added: u32,
 }
 
 impl Signal {
     /// Returns whether the guest needs an interrupt.
-    pub fn is_wanted(&self, queue: &mut Queue, ram: &GuestRam) -> Result<bool, QueueError> {
-        if !self.added {
-            return Ok(false);
+    pub fn is_wanted(&self, queue: &Queue, ram: &GuestRam) -> Result<bool, QueueError> {
+        if self.added == 0 || !queue.event_idx_enabled() {
+            return Ok(self.added > 0);
         }
-        Ok(queue.needs_notification(ram)? || self.certain)
+        // The driver reads the used index after it has written `used_event` (virtio 1.2, 2.7.7.2).
+        fence(Ordering::SeqCst);
+        let offset = AVAIL_HEADER_BYTES + u64::from(queue.size()) * AVAIL_ELEMENT_BYTES;
+        let address = queue.avail_ring().checked_add(offset).ok_or(virtio_queue::Error::AddressOverflow)?;
+        let event = u16::from_le(ram.load(GuestAddress(address), Ordering::Relaxed)?);
+        Ok(u32::from(queue.next_used().wrapping_sub(event).wrapping_sub(1)) < self.added)
     }
 }
 
@@ -82,7 +90,7 @@ pub fn take(
         reader.read_exact(frame).map_err(QueueError::Chain)?;
     }
     queue.add_used(&**ram, head, 0)?;
-    signal.added = true;
+    signal.added += 1;
     Ok(if usable { TxOutcome::Frame } else { TxOutcome::Unusable })
 }
 
@@ -163,10 +171,10 @@ fn publish(
         let element = u64::from(*head) | u64::from(*len) << 32;
         ram.write_obj(element.to_le(), GuestAddress(address))?;
         queue.set_next_used(queue.next_used().wrapping_add(1));
-        signal.certain = true;
+        signal.added += 1;
     }
     queue.add_used(ram, *last_head, *last_len)?;
-    signal.added = true;
+    signal.added += 1;
     Ok(())
 }
 
@@ -179,7 +187,7 @@ fn return_unused(
 ) -> Result<(), QueueError> {
     for (chain, _) in buffers {
         queue.add_used(ram, chain.head_index(), 0)?;
-        signal.added = true;
+        signal.added += 1;
     }
     Ok(())
 }

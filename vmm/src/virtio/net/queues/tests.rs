@@ -88,6 +88,27 @@ fn a_frame_takes_as_many_buffers_as_it_needs_and_says_how_many() {
 }
 
 #[test]
+fn a_frame_in_three_buffers_interrupts_only_if_the_guest_waits_for_one_of_them() {
+    for first in [0, u16::MAX - 1] {
+        let interrupts = [-1, 0, 1, 2, 3].map(|distance| {
+            let (mut rig, mut signal) = (Rig::new(), Signal::default());
+            rig.queue.set_event_idx(true);
+            rig.queue.set_next_used(first);
+            rig.buffers(&[100; 3]);
+            rig.ram
+                .write_obj(
+                    first.wrapping_add_signed(distance),
+                    GuestAddress(AVAILABLE + 4 + 2 * u64::from(ENTRIES)),
+                )
+                .unwrap();
+            deliver(&mut rig.queue, &rig.ram, &mut frame(250), true, &mut signal).unwrap();
+            signal.is_wanted(&rig.queue, &rig.ram).unwrap()
+        });
+        assert_eq!(interrupts, [false, true, true, true, false]);
+    }
+}
+
+#[test]
 fn without_room_nothing_is_taken_and_later_all_arrives() {
     let mut rig = Rig::new();
     rig.buffers(&[100, 100]);
@@ -179,7 +200,7 @@ proptest! {
                     break;
                 }
             }
-            let _ = signal.is_wanted(&mut rig.queue, &rig.ram);
+            let _ = signal.is_wanted(&rig.queue, &rig.ram);
         }
     }
 }

@@ -54,6 +54,7 @@ pub(crate) fn restored_vm(spec: &VmSpec) -> RestoredVm {
         firmware: None,
         seed_texts: Vec::new(),
         empty_volumes: Vec::new(),
+        rule_sets: Vec::new(),
     }
 }
 

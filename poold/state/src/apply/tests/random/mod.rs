@@ -29,6 +29,7 @@ mod backups;
 mod containers;
 mod disks;
 mod pc;
+mod private_networks;
 mod settings;
 mod templates;
 

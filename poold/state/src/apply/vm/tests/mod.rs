@@ -4,6 +4,7 @@ pub(crate) mod clone;
 mod disks;
 mod guest_settings;
 mod hotplug;
+mod import;
 mod lifecycle;
 pub(crate) mod pc;
 mod settings;

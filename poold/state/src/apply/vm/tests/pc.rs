@@ -31,7 +31,7 @@ pub(crate) fn report(host: HostId, change: impl FnOnce(&mut QemuSupport)) -> Com
         machine_types: [MACHINE_TYPE_DEFAULT.to_owned()].into(),
         spice: true,
         libtpms: Some("0.9.2".into()),
-        problem: String::new(),
+        ..QemuSupport::default()
     };
     change(&mut qemu);
     HostCommand::SetHostQemu { host, qemu }.into()
@@ -389,4 +389,24 @@ fn post_copy_is_refused_and_only_the_requested_boot_waits_for_a_viewer() {
     );
     reboot(&mut pool, vm);
     assert_ne!(pool.vm(vm).viewer_epoch, Some(pool.epoch(vm)));
+}
+
+#[test]
+fn the_newest_common_machine_type_replaces_a_deprecated_one() {
+    let mut pool = with_qemu(3);
+    let (vm, _) = windows(&mut pool, "desk");
+    let types = |versions: &str| versions.split_whitespace().map(|it| format!("pc-q35-{it}")).collect();
+    for (host, versions) in pool.hosts().into_iter().zip(["7.2 9.2 10.0 11.1", "7.2 9.2 10.0"]) {
+        pool.accept(report(host, |qemu| {
+            (qemu.machine_types, qemu.deprecated_types) = (types(versions), types("7.2"))
+        }));
+        assert_eq!(pool.state.newest_machine_type().unwrap(), MACHINE_TYPE_DEFAULT);
+    }
+    pool.accept(report(pool.hosts()[2], |qemu| *qemu = QemuSupport::default()));
+    let alerts = |pool: &Pool| {
+        format!("{:?}", crate::alerts::conditions(&pool.state, &crate::alerts::AlertView::default()))
+    };
+    assert!(alerts(&pool).contains("is pc-q35-10.0; affected: desk"), "{}", alerts(&pool));
+    set(&mut pool, vm, |pc| pc.machine_type = "pc-q35-10.0".into());
+    assert!(!alerts(&pool).contains("deprecated"));
 }

@@ -168,6 +168,9 @@ impl RecoveryReconciler<'_> {
 
     /// Ends the import, full clone and linked clone operations that are in progress.
     fn end_transfers(&mut self) -> Result<(), Rejection> {
+        for id in self.volumes_with(|volume| volume.attached_to.is_some()) {
+            self.change.discard_import_checkpoint(id)?;
+        }
         let is_transfer = |volume: &Volume| volume.is_being_filled() && Rule::RecoveryEndsTransfers.holds();
         for id in self.volumes_with(|volume| is_transfer(volume) || volume.rewriting.is_some()) {
             let volume = self.change.volume_mut(id)?;

@@ -11,7 +11,7 @@ use guest_io::NICS_MAX;
 use nix::errno::Errno;
 use nix::net::if_::if_nametoindex;
 use nix::sys::socket::{setsockopt, sockopt};
-use socket2::{Domain, SockFilter, Socket, Type};
+use socket2::{Domain, Socket, Type};
 use std::io;
 use std::os::fd::{AsRawFd as _, OwnedFd};
 
@@ -19,19 +19,6 @@ use std::os::fd::{AsRawFd as _, OwnedFd};
 const MTU: libc::c_int = 65_521;
 /// Size of the queue of frames from the guest, which holds a TCP window.
 const QUEUE_BYTES: usize = 4 << 20;
-
-/// Drops frames with a VLAN tag, as the guard would. The kernel removes the tag before the guard could see it.
-const UNTAGGED: [SockFilter; 4] = [
-    SockFilter::new(
-        (libc::BPF_LD | libc::BPF_ABS) as u16,
-        0,
-        0,
-        (libc::SKF_AD_OFF + libc::SKF_AD_VLAN_TAG_PRESENT) as u32,
-    ),
-    SockFilter::new((libc::BPF_JMP | libc::BPF_JEQ) as u16, 0, 1, 0),
-    SockFilter::new(libc::BPF_RET as u16, 0, 0, u32::MAX),
-    SockFilter::new(libc::BPF_RET as u16, 0, 0, 0),
-];
 
 /// Creates the packet socket and the tap for each NIC position, since a hot-plug comes after the keeper has dropped its
 /// privileges. Must be called in a new network namespace.
@@ -46,7 +33,6 @@ pub(super) fn create_all() -> io::Result<Vec<[OwnedFd; 2]>> {
 fn create(name: &str) -> io::Result<[OwnedFd; 2]> {
     let tap = guest_io::tap::create(name)?;
     let socket = Socket::new(Domain::PACKET, Type::RAW.nonblocking(), None)?;
-    socket.attach_filter(&UNTAGGED)?;
     setsockopt(&socket, sockopt::RcvBufForce, &QUEUE_BYTES)?;
     let (fd, on): (_, libc::c_int) = (socket.as_raw_fd(), 1);
     let (mut mtu, mut up) = (guest_io::tap::interface_request(name), guest_io::tap::interface_request(name));
@@ -65,13 +51,15 @@ fn create(name: &str) -> io::Result<[OwnedFd; 2]> {
     unsafe {
         Errno::result(libc::ioctl(fd, libc::SIOCSIFMTU, &raw const mtu))?;
         Errno::result(libc::ioctl(fd, libc::SIOCSIFFLAGS, &raw const up))?;
-        Errno::result(libc::setsockopt(
-            fd,
-            libc::SOL_PACKET,
-            libc::PACKET_VNET_HDR,
-            (&raw const on).cast(),
-            size_of_val(&on) as u32,
-        ))?;
+        for option in [libc::PACKET_VNET_HDR, libc::PACKET_AUXDATA] {
+            Errno::result(libc::setsockopt(
+                fd,
+                libc::SOL_PACKET,
+                option,
+                (&raw const on).cast(),
+                size_of_val(&on) as u32,
+            ))?;
+        }
         Errno::result(libc::bind(fd, (&raw const address).cast(), size_of_val(&address) as u32))?;
     }
     Ok([socket.into(), tap])

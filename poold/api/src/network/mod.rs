@@ -1,10 +1,15 @@
-//! The gRPC service `NetworkService`: bridge, VLAN and NAT networks for VMs.
+//! The gRPC service `NetworkService`: the networks of VMs.
+
+mod firewall;
+mod private;
+
+pub use firewall::FirewallApi;
 
 use crate::{rpc::pagination, views};
 use pool_state::scope::HIDDEN;
 use pool_state::{
     Command, Outcome, PoolState, Rejection,
-    command::{CreateNetwork, NetworkCommand, NewGateway, NewRange, NewSubnet, SetNetwork},
+    command::{AutomaticSubnet, CreateNetwork, NetworkCommand, NewGateway, NewRange, NewSubnet, SetNetwork},
     features::Feature,
     rejection::NetworkRejection,
     state::{Host, Ipv6Mode, Network, NetworkAddressing, NetworkLink, Vm},
@@ -59,7 +64,7 @@ pub fn network(state: &PoolState, network: &Network) -> v1::Network {
             view.uplink.clone_from(uplink);
             view.vlan = (*vlan).into();
         }
-        NetworkLink::Nat => {}
+        NetworkLink::Nat | NetworkLink::Private => {}
     }
     if let Some(addressing) = &network.addressing {
         view.subnet = addressing.subnet.to_string();
@@ -84,6 +89,7 @@ pub fn network(state: &PoolState, network: &Network) -> v1::Network {
         mtu_warning(state, network),
     ];
     view.warnings = warnings.into_iter().flatten().collect();
+    private::describe(state, network, &mut view);
     view
 }
 
@@ -140,7 +146,7 @@ fn mtu_warning(state: &PoolState, network: &Network) -> Option<String> {
     let mtus = || hosts().filter_map(|host| Some((*host.network.mtus.get(&network.id)?, &host.name)));
     let ((small, at_small), (large, at_large)) = (mtus().min()?, mtus().max()?);
     // With NAT, differing MTUs are harmless: the host routes the packets and reports those that are too large.
-    (small < large && network.link != NetworkLink::Nat).then(|| {
+    (small < large && network.link.is_lan()).then(|| {
         format!(
             "network {} has MTU {small} at host {at_small} and {large} at host {at_large}; guests get {small} when they \
              boot, and running guests with a larger MTU lose large packets at {at_small}. Give its interfaces the same MTU \
@@ -186,7 +192,7 @@ fn new_link(request: &SetNetworkRequest, present: &NetworkLink) -> Result<Option
         (None, uplink, vlan) => {
             let (old_uplink, old_tag) = match present {
                 NetworkLink::Vlan { uplink, vlan } => (Some(uplink), Some(*vlan)),
-                NetworkLink::Bridge { .. } | NetworkLink::Nat => (None, None),
+                NetworkLink::Bridge { .. } | NetworkLink::Private | NetworkLink::Nat => (None, None),
             };
             let tag = vlan.map(tag).transpose()?.or(old_tag);
             match (uplink.as_ref().or(old_uplink), tag) {
@@ -234,18 +240,22 @@ fn set_command(request: SetNetworkRequest, present: &Network) -> Result<SetNetwo
     Ok(SetNetwork { network, name, link, subnet, gateway, dns, range, excluded, ipv6, open })
 }
 
-fn create_command(request: CreateNetworkRequest) -> Result<CreateNetwork, Status> {
+fn create_command(mut request: CreateNetworkRequest) -> Result<CreateNetwork, Status> {
     let vlan = tag(request.vlan)?;
     let link = match (request.bridge.as_str(), vlan, request.nat) {
+        ("", 0, false) if request.private.is_some() => NetworkLink::Private,
+        _ if request.private.is_some() => {
+            return Err(Status::invalid_argument("a private network has no bridge, VLAN or NAT"));
+        }
         ("", 0, true) => NetworkLink::Nat,
-        ("", vlan, false) if vlan != 0 => NetworkLink::Vlan { uplink: request.uplink, vlan },
+        ("", vlan, false) if vlan != 0 => NetworkLink::Vlan { uplink: request.uplink.clone(), vlan },
         (bridge, 0, false) if !bridge.is_empty() => NetworkLink::Bridge { bridge: bridge.to_owned() },
         _ => {
             let text = "a network needs exactly one of a bridge, a VLAN with its uplink, and NAT";
             return Err(Status::invalid_argument(text));
         }
     };
-    if !request.nat && !request.open.is_empty() {
+    if link.is_lan() && !request.open.is_empty() {
         return Err(status::rejected(&Rejection::from(NetworkRejection::OpenWithoutNat)));
     }
     let addressing = if request.subnet.is_empty() {
@@ -257,10 +267,9 @@ fn create_command(request: CreateNetworkRequest) -> Result<CreateNetwork, Status
     } else {
         let gateway =
             if request.gateway.is_empty() { None } else { Some(parse("gateway", &request.gateway)?) };
-        let dns = request.dns.iter().map(|server| parse("name server", server)).collect::<Result<_, _>>()?;
         let range = if request.range.is_empty() { None } else { Some(parse("range", &request.range)?) };
         let excluded = ranges(&request.excluded)?;
-        let open = Some(ranges(&request.open)?).filter(|open| !open.is_empty());
+        let AutomaticSubnet { dns, open } = take_automatic(&mut request)?;
         Some(NetworkAddressing { subnet: subnet(&request.subnet)?, gateway, dns, range, excluded, open })
     };
     let ipv6 = if request.ipv6.is_empty() { Ipv6Mode::default() } else { ipv6(&request.ipv6)? };
@@ -273,8 +282,18 @@ impl NetworkService for NetworkApi {
         let principal = require_user(&request)?;
         let mut request = request.into_inner();
         let meta = request.meta.take();
-        let create = create_command(request)?;
         let state = self.context.read().await?;
+        let change = request
+            .private
+            .clone()
+            .map(|it| private::change(&state, it, &std::mem::take(&mut request.ipv6)))
+            .transpose()?;
+        let automatic = if change.is_some() && request.subnet.is_empty() {
+            take_automatic(&mut request)?
+        } else {
+            AutomaticSubnet::default()
+        };
+        let create = create_command(request)?;
         // Skip the subnet checks in two cases: a retried request must get its original outcome, and a duplicate network
         // name is the more useful error to report.
         let is_repeated = meta.as_ref().is_some_and(|meta| state.requests.get(&meta.request_id).is_some());
@@ -284,7 +303,10 @@ impl NetworkService for NetworkApi {
                 .and_then(|()| check_subnet_here(&create, &state.host_name(self.context.host)));
             checked.map_err(|refusal: NetworkRejection| status::rejected(&Rejection::from(refusal)))?;
         }
-        let command = Command::Network(NetworkCommand::CreateNetwork(create));
+        let command = Command::Network(match change {
+            Some(change) => NetworkCommand::CreatePrivate { create: Box::new(create), automatic, change },
+            None => NetworkCommand::CreateNetwork(create),
+        });
         let (outcome, state) = self.context.change(&principal, meta, command).await?;
         let Outcome::Network(id) = outcome else { return Err(views::unexpected(outcome)) };
         Ok(Response::new(network(&state, views::found(state.network(id))?)))
@@ -296,7 +318,12 @@ impl NetworkService for NetworkApi {
     ) -> Result<Response<ListNetworksResponse>, Status> {
         require_user(&request)?;
         let state = self.context.fresh().await;
-        let networks = state.networks.values().map(|found| network(&state, found)).collect();
+        let networks = state
+            .networks
+            .values()
+            .filter(|it| it.name != HIDDEN)
+            .map(|found| network(&state, found))
+            .collect();
         pagination::answer(
             request.get_ref(),
             ListNetworksResponse { revision: state.revision, networks, ..Default::default() },
@@ -321,6 +348,11 @@ impl NetworkService for NetworkApi {
             Ok(found) => found,
             Err(id) => return Ok(Response::new(network(&before, views::found(before.network(id))?))),
         };
+        let settings =
+            request.private.take().or_else(|| (found.link == NetworkLink::Private).then(Default::default));
+        let change = settings
+            .map(|it| private::change(&before, it, &request.ipv6.take().unwrap_or_default()))
+            .transpose()?;
         let set = set_command(request, found)?;
         // If the network's addressing changes, check the new subnet against this host. Skip this for an invalid change
         // (e.g. at too low a feature level), which the proposal below rejects.
@@ -334,7 +366,10 @@ impl NetworkService for NetworkApi {
             );
             checked.map_err(|refusal: NetworkRejection| status::rejected(&Rejection::from(refusal)))?;
         }
-        let command = Command::Network(NetworkCommand::SetNetwork(set));
+        let command = Command::Network(match change {
+            Some(change) => NetworkCommand::SetPrivate { set: Box::new(set), change },
+            None => NetworkCommand::SetNetwork(set),
+        });
         let (outcome, state) = self.context.change(&principal, meta, command).await?;
         let Outcome::Network(id) = outcome else { return Err(views::unexpected(outcome)) };
         Ok(Response::new(network(&state, views::found(state.network(id))?)))
@@ -353,6 +388,13 @@ impl NetworkService for NetworkApi {
             .await?;
         Ok(Response::new(view))
     }
+}
+
+/// Takes the addressing settings that don't depend on the subnet out of a request.
+fn take_automatic(request: &mut CreateNetworkRequest) -> Result<AutomaticSubnet, Status> {
+    let dns = request.dns.drain(..).map(|server| parse("name server", &server)).collect::<Result<_, _>>()?;
+    let open = Some(ranges(&std::mem::take(&mut request.open))?).filter(|open| !open.is_empty());
+    Ok(AutomaticSubnet { dns, open })
 }
 
 #[cfg(test)]

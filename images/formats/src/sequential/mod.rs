@@ -1,0 +1,13 @@
+//! Sources that are read once from start to end: pipes, NBD exports and Proxmox backups.
+
+mod extents;
+mod nbd;
+mod pipe;
+#[cfg(test)]
+mod tests;
+mod vma;
+
+pub use extents::{DiskStream, Extent};
+pub use nbd::{NbdDisk, is_nbd_uri};
+pub use pipe::Pipe;
+pub use vma::Vma;

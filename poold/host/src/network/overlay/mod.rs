@@ -1,0 +1,252 @@
+//! Connects the bridges of private networks across hosts. The kernel learns where guests are.
+//!
+//! ```text
+//!  bridge ─ VXLAN port ─┬─ [ namespace: VXLAN socket ─ wg0 ] ─ UDP 7444
+//!                       └─ plain: UDP 7445, from hosts only
+//! ```
+
+mod desired;
+mod probes;
+mod wireguard;
+
+pub use desired::DesiredOverlay;
+
+use super::link::{Link, LinkOwner, own_bridge};
+use super::namespace::{Namespace, link_index, set_sysctls};
+use super::programs::{batch, nft, require, run};
+use super::{changes::Changes, link_name::interface_name, nat::set, ruleset::TABLE_PREFIX};
+use desired::Segment;
+use pool_state::state::private_network::VXLAN_PORT;
+use probes::Prober;
+use proto::NetworkId;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
+use std::{io, net::IpAddr};
+
+/// Interval at which settings without change notifications are restored.
+const RECHECK_INTERVAL: Duration = Duration::from_secs(30);
+/// Every host needs the router's programs too.
+const PROGRAMS: [(&str, &str); 3] =
+    [("bridge", "iproute2"), ("nft", "nftables"), ("dnsmasq", "dnsmasq-base")];
+/// The address of the forwarding entries that get broadcasts.
+const FLOOD: &str = "00:00:00:00:00:00";
+
+#[derive(Debug, Default)]
+pub struct OverlayFindings {
+    pub missing: BTreeMap<NetworkId, String>,
+    pub degraded: BTreeMap<NetworkId, String>,
+}
+
+pub struct Overlay {
+    pub public_key: Option<[u8; 32]>,
+    /// The settings of the last pass without a failure.
+    applied: Option<(DesiredOverlay, Instant)>,
+    ruleset_changes: Changes,
+    probers: BTreeMap<NetworkId, Prober>,
+}
+
+impl Default for Overlay {
+    fn default() -> Self {
+        Self {
+            public_key: None,
+            applied: None,
+            ruleset_changes: Changes::of_ruleset(),
+            probers: BTreeMap::new(),
+        }
+    }
+}
+
+fn port_name(id: NetworkId) -> String {
+    interface_name("povl", &id.0.to_string())
+}
+
+impl Overlay {
+    /// Brings the tunnels in line with `wanted`, and probes them. The bridges must exist. It blocks.
+    pub fn apply(&mut self, ours: &LinkOwner, wanted: &DesiredOverlay, links: &[Link]) -> OverlayFindings {
+        let (pass, mut findings) = (
+            Pass { ours, wanted, links, namespace: Namespace::new(ours, "overlay") },
+            OverlayFindings::default(),
+        );
+        let is_flushed = self.ruleset_changes.any()
+            && pass.has_plain()
+            && run("nft", &["list", "table", "inet", &pass.table()], "").is_err();
+        let is_current =
+            self.applied.as_ref().is_some_and(|(last, at)| last == wanted && at.elapsed() < RECHECK_INTERVAL);
+        if is_flushed
+            || !is_current
+            || !wanted.segments.iter().all(|(id, segment)| pass.has_port(*id, segment))
+        {
+            let common = pass.remove_stale().and_then(|()| require(&PROGRAMS));
+            let (plain, encrypted) = (
+                pass.filter_plain(),
+                wireguard::apply(&pass.namespace, wanted).map(|key| self.public_key = key),
+            );
+            for (id, segment) in &wanted.segments {
+                let transport = common.as_ref().and(if segment.plain { &plain } else { &encrypted }.as_ref());
+                let result = transport
+                    .map_err(io::Error::to_string)
+                    .and_then(|()| pass.connect(*id, segment).map_err(|error| error.to_string()));
+                findings.missing.extend(result.err().map(|problem| (*id, problem)));
+            }
+            self.applied = findings.missing.is_empty().then(|| (wanted.clone(), Instant::now()));
+        }
+        self.probers.retain(|id, _| wanted.segments.contains_key(id));
+        for (id, segment) in wanted.segments.iter().filter(|(id, _)| !findings.missing.contains_key(id)) {
+            let port = port_name(*id);
+            let probed = self.probers.entry(*id).or_default().poll(
+                &port,
+                (ours.host, ours.bridge_address(&port)),
+                segment,
+            );
+            findings.degraded.extend(
+                probed
+                    .unwrap_or_else(|error| Some(format!("it can't be probed: {error}")))
+                    .map(|text| (*id, text)),
+            );
+        }
+        findings
+    }
+}
+
+struct Pass<'a> {
+    ours: &'a LinkOwner,
+    wanted: &'a DesiredOverlay,
+    links: &'a [Link],
+    namespace: Namespace,
+}
+
+impl Pass<'_> {
+    fn has_plain(&self) -> bool {
+        self.wanted.segments.values().any(|it| it.plain)
+    }
+
+    fn table(&self) -> String {
+        format!("{TABLE_PREFIX}{}", self.namespace.name.replace('-', "_"))
+    }
+
+    /// Returns the alias of a VXLAN port, which records the settings that need a new port.
+    fn alias(&self, segment: &Segment) -> String {
+        format!(
+            "{} vxlan {} {}",
+            self.ours.alias(),
+            segment.vni,
+            if segment.plain { "plain" } else { "encrypted" }
+        )
+    }
+
+    fn ports(&self) -> impl Iterator<Item = &Link> {
+        let mark = self.ours.alias() + " vxlan ";
+        self.links.iter().filter(move |link| link.alias.starts_with(&mark))
+    }
+
+    fn bridge(&self, id: NetworkId) -> Option<&Link> {
+        let name = own_bridge(id.0);
+        self.links.iter().find(|link| link.name == name && link.is_of_pool(self.ours))
+    }
+
+    fn has_port(&self, id: NetworkId, segment: &Segment) -> bool {
+        let (name, bridge) = (port_name(id), self.bridge(id).map(|it| it.index));
+        self.ports().any(|it| {
+            it.name == name
+                && it.alias == self.alias(segment)
+                && it.is_up
+                && it.mtu == segment.mtu
+                && it.master == bridge
+        })
+    }
+
+    fn remove_stale(&self) -> io::Result<()> {
+        let wanted: BTreeSet<String> = self.wanted.segments.keys().copied().map(port_name).collect();
+        batch(
+            "ip",
+            &self
+                .ports()
+                .filter(|it| !wanted.contains(&it.name))
+                .map(|it| format!("link delete {}\n", it.name))
+                .collect::<String>(),
+        )
+    }
+
+    /// Accepts unencrypted VXLAN only from hosts, and not from the guests that are masqueraded as one.
+    fn filter_plain(&self) -> io::Result<()> {
+        let table = self.table();
+        let mut script = format!("add table inet {table}\ndelete table inet {table}\n");
+        if self.has_plain() {
+            let (mut input, mut forward) = (String::new(), String::new());
+            for (family, is_ipv4) in [("ip", true), ("ip6", false)] {
+                let Some(hosts) = set(self.wanted.hosts.iter().filter(|ip| ip.is_ipv4() == is_ipv4)) else {
+                    continue;
+                };
+                input +=
+                    &format!("udp dport {VXLAN_PORT} iifname != \"pnet*\" {family} saddr {hosts} accept; ");
+                forward += &format!("udp dport {VXLAN_PORT} {family} daddr {hosts} drop; ");
+            }
+            script += &format!(
+                "table inet {table} {{
+                chain input {{ type filter hook input priority filter; {input}udp dport {VXLAN_PORT} drop; }}
+                chain forward {{ type filter hook forward priority filter; {forward}}}
+                }}\n"
+            );
+        } else if self.ports().next().is_none() {
+            return Ok(());
+        }
+        nft(&script)
+    }
+
+    fn connect(&self, id: NetworkId, segment: &Segment) -> io::Result<()> {
+        let (port, Segment { vni, mtu, plain, .. }) = (port_name(id), segment);
+        let bridge = &self.bridge(id).ok_or_else(|| io::Error::other("its bridge is missing"))?.name;
+        if !self.has_port(id, segment) {
+            if link_index(&port).is_ok() {
+                batch("ip", &format!("link delete {port}\n"))?;
+            }
+            // When a learned address moves, the kernel keeps its cached route, even over a failed link. Any TOS
+            // turns that cache off. This one has only an ECN bit, which the inner packet's replaces.
+            let tos = if *plain { " tos 2" } else { "" };
+            // A VXLAN's socket stays in the namespace from which the link is created.
+            let family = if *plain && self.wanted.is_over_ipv6 { " local ::" } else { "" };
+            let add = format!(
+                "link add {port} netns {} mtu {mtu} type vxlan id {vni} dstport {VXLAN_PORT}{tos}{family}\n",
+                nix::unistd::gettid()
+            );
+            let added = if *plain { batch("ip", &add) } else { self.namespace.enter(|| batch("ip", &add)) };
+            added.map_err(|error| {
+                io::Error::other(format!("can't create a VXLAN ({error}); run `modprobe vxlan`"))
+            })?;
+            set_sysctls(&[(&format!("ipv6/conf/{port}/disable_ipv6"), 1)])?;
+            batch("ip", &format!("link set {port} alias \"{}\" master {bridge} up\n", self.alias(segment)))?;
+        }
+        let peers =
+            self.wanted.peers.iter().filter_map(|peer| {
+                if *plain { Some(peer.address) } else { Some(peer.tunnel?.address.into()) }
+            });
+        set_peers(&port, &peers.collect())
+    }
+}
+
+/// Sets the hosts that get broadcasts, and forgets the guests that were learned behind a former one.
+fn set_peers(port: &str, peers: &BTreeSet<IpAddr>) -> io::Result<()> {
+    #[derive(serde::Deserialize)]
+    struct Entry {
+        mac: String,
+        dst: Option<IpAddr>,
+    }
+    let entries: Vec<Entry> =
+        serde_json::from_str(&run("bridge", &["-json", "fdb", "show", "dev", port], "")?)?;
+    let present: BTreeSet<IpAddr> =
+        entries.iter().filter(|it| it.mac == FLOOD).filter_map(|it| it.dst).collect();
+    batch(
+        "bridge",
+        &peers
+            .difference(&present)
+            .map(|ip| format!("fdb append {FLOOD} dev {port} dst {ip}\n"))
+            .collect::<String>(),
+    )?;
+    let stale = entries
+        .iter()
+        .filter_map(|it| Some((&it.mac, it.dst.filter(|ip| present.contains(ip) && !peers.contains(ip))?)));
+    batch(
+        "bridge",
+        &stale.map(|(mac, ip)| format!("fdb delete {mac} dev {port} dst {ip} self\n")).collect::<String>(),
+    )
+}

@@ -1,0 +1,202 @@
+//! The namespace, interfaces and programs of one router. All calls block.
+
+use super::config::{EXIT, INSIDE, Interface, RouterConfig, Topology};
+use super::dns;
+use super::gate::{self, Gate};
+use crate::network::link::{Link, LinkOwner, ROUTER_MARK};
+use crate::network::namespace::{Namespace, link_index, set_sysctls};
+use crate::network::programs::{batch, nft};
+use crate::network::{arp, link_name::interface_name};
+use guest_net::frame::{TYPE_ARP, announcements};
+use nix::sys::socket::{AddressFamily, SockFlag, SockProtocol, SockType, socket};
+use proto::{MacAddress, NetworkId, traffic::UDP};
+use std::fs::{self, File};
+use std::io::{self, Write as _};
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
+
+/// Holds a folder for each router, named like its namespace.
+const FOLDERS: &str = "/run/poold-routers";
+
+pub struct Instance {
+    id: NetworkId,
+    alias: String,
+    namespace: Namespace,
+    folder: PathBuf,
+    applied: Option<RouterConfig>,
+    /// `None` while it is as an earlier daemon left it.
+    pub gate: Option<Gate>,
+}
+
+/// Returns the routers that an earlier daemon left.
+pub fn existing(ours: &LinkOwner) -> Vec<NetworkId> {
+    let (prefix, entries) =
+        (Namespace::new(ours, "").name, fs::read_dir(FOLDERS).into_iter().flatten().flatten());
+    entries.filter_map(|entry| entry.file_name().to_str()?.strip_prefix(&prefix)?.parse().ok()).collect()
+}
+
+impl Instance {
+    pub fn new(ours: &LinkOwner, id: NetworkId) -> Self {
+        let namespace = Namespace::new(ours, &id.to_string());
+        Self {
+            id,
+            alias: ours.alias() + ROUTER_MARK,
+            folder: Path::new(FOLDERS).join(&namespace.name),
+            namespace,
+            applied: None,
+            gate: None,
+        }
+    }
+
+    /// Returns the name of the host's end of an interface.
+    fn port(&self, interface: &str) -> String {
+        interface_name(&format!("pr{interface:.2}"), &self.id.0.to_string())
+    }
+
+    /// Creates, adopts or updates the router. A new one has its gate closed.
+    pub fn apply(&mut self, config: &RouterConfig, links: &[Link]) -> io::Result<()> {
+        let (topology, stamp) = (&config.topology, self.folder.join("topology"));
+        let (description, named) =
+            (format!("{topology:?}"), |name: &str| links.iter().find(|link| link.name == name));
+        let mut is_intact =
+            fs::read_to_string(&stamp).is_ok_and(|it| it == description) && self.namespace.has_link(INSIDE);
+        let mut mtus = Vec::new();
+        for Interface { name, bridge, .. } in topology.interfaces() {
+            let bridge =
+                named(bridge).ok_or_else(|| io::Error::other(format!("there is no bridge {bridge}")))?;
+            is_intact &=
+                named(&self.port(name)).is_some_and(|port| port.is_up && port.master == Some(bridge.index));
+            mtus.push(bridge.mtu);
+        }
+        if !is_intact {
+            self.destroy()?;
+            self.create(topology, &mtus)?;
+            fs::write(stamp, description)?;
+        }
+        if self.applied.as_ref().map(RouterConfig::ruleset) != Some(config.ruleset()) {
+            // A steady UDP flow would keep its old translation for ever.
+            let must_flush = self
+                .applied
+                .iter()
+                .flat_map(|old| &old.forwards)
+                .any(|it| it.1.protocol == UDP && !config.forwards.contains(it));
+            self.namespace.enter(|| {
+                nft(&config.ruleset())?;
+                set_sysctls(&[("netfilter/nf_conntrack_tcp_be_liberal", 1), ("ipv4/ip_forward", 1)])?;
+                if must_flush { flush_connections() } else { Ok(()) }
+            })?;
+        }
+        self.applied = Some(config.clone());
+        dns::apply(&self.namespace, &self.folder, &config.dnsmasq(), &config.hosts)
+    }
+
+    /// Creates the namespace. Like taps, its ports change neither the MTU nor the address of their bridges.
+    fn create(&self, topology: &Topology, bridge_mtus: &[u32]) -> io::Result<()> {
+        fs::create_dir_all(&self.folder)?;
+        self.folder
+            .ancestors()
+            .take(2)
+            .try_for_each(|it| fs::set_permissions(it, fs::Permissions::from_mode(0o755)))?;
+        self.namespace.recreate(&[
+            ("ipv4/ip_forward", 0),
+            ("ipv4/conf/all/arp_ignore", 1),
+            ("ipv4/conf/all/rp_filter", 1),
+            ("ipv4/conf/all/send_redirects", 0),
+            ("ipv4/conf/default/send_redirects", 0),
+            ("ipv6/conf/default/disable_ipv6", 1),
+            ("ipv6/conf/default/accept_dad", 0),
+            ("ipv6/conf/all/forwarding", 1),
+        ])?;
+        let (mac, Self { namespace, alias, .. }, mut attach) = (topology.mac, self, String::new());
+        let mut port_mac = mac;
+        port_mac.0[0] = 0xfe;
+        for (Interface { name, bridge, mtu, .. }, port_mtu) in topology.interfaces().zip(bridge_mtus) {
+            let (port, inner) = (self.port(name), &namespace.name);
+            batch(
+                "ip",
+                &format!(
+                    "link add {port} address {port_mac} mtu {} type veth peer name {name} address {mac} mtu {mtu} netns {inner}\n",
+                    port_mtu.max(mtu)
+                ),
+            )?;
+            set_sysctls(&[(&format!("ipv6/conf/{port}/disable_ipv6"), 1)])?;
+            attach += &format!("link set {port} alias \"{alias}\" master {bridge} up\n");
+        }
+        namespace.enter(|| {
+            nft(&gate::create(topology.interfaces().map(|it| it.name)))?;
+            set_sysctls(&[
+                ("ipv6/conf/inside/disable_ipv6", topology.ipv6_prefix.is_none().into()),
+                ("ipv6/conf/exit/accept_ra", 2),
+                ("ipv6/conf/exit/disable_ipv6", (!topology.routes_ipv6).into()),
+            ])?;
+            batch("ip", &topology.commands())
+        })?;
+        batch("ip", &attach)
+    }
+
+    pub fn set_gate(&mut self, gate: Gate) -> io::Result<()> {
+        if self.gate != Some(gate) {
+            self.namespace.enter(|| nft(&gate.script()))?;
+            self.gate = Some(gate);
+        }
+        Ok(())
+    }
+
+    /// Tells the bridges and switches where the router is.
+    pub fn announce(&self, topology: &Topology) -> io::Result<()> {
+        self.namespace.enter(|| {
+            // Closing a packet socket takes milliseconds, so all stay open until the end.
+            let mut sockets = Vec::new();
+            for interface in topology.interfaces().filter(|it| it.is_claimed) {
+                let mut socket = File::from(arp::open(link_index(interface.name)?, TYPE_ARP)?);
+                announcements(topology.mac, Some(interface.ip))
+                    .iter()
+                    .try_for_each(|frame| socket.write_all(frame))?;
+                sockets.push(socket);
+            }
+            Ok(())
+        })
+    }
+
+    /// Returns another machine that has the exit's address.
+    pub fn probe(&self, topology: &Topology) -> io::Result<Option<MacAddress>> {
+        let Some(exit) = &topology.exit else { return Ok(None) };
+        self.namespace
+            .enter(|| Ok(arp::who_has(link_index(EXIT)?, topology.mac, &[exit.ip])?.into_values().next()))
+    }
+
+    pub fn destroy(&mut self) -> io::Result<()> {
+        let ports = [INSIDE, EXIT].map(|it| self.port(it));
+        batch(
+            "ip",
+            &ports
+                .iter()
+                .filter(|it| link_index(it).is_ok())
+                .map(|it| format!("link delete {it}\n"))
+                .collect::<String>(),
+        )?;
+        (self.applied, self.gate) = (None, Some(Gate::Closed));
+        dns::stop(&self.folder);
+        self.namespace.delete()?;
+        if self.folder.exists() { fs::remove_dir_all(&self.folder) } else { Ok(()) }
+    }
+}
+
+/// Empties the namespace's connection table, as `conntrack -F` does.
+fn flush_connections() -> io::Result<()> {
+    const CT_DELETE: u16 = (libc::NFNL_SUBSYS_CTNETLINK as u16) << 8 | 2;
+    let message = [
+        &20_u32.to_ne_bytes()[..],
+        &CT_DELETE.to_ne_bytes(),
+        &(libc::NLM_F_REQUEST as u16).to_ne_bytes(),
+        &[0; 12],
+    ]
+    .concat();
+    File::from(socket(
+        AddressFamily::Netlink,
+        SockType::Raw,
+        SockFlag::SOCK_CLOEXEC,
+        SockProtocol::NetlinkNetFilter,
+    )?)
+    .write_all(&message)
+}

@@ -1,0 +1,122 @@
+//! Resolves the rule sets of a VM into the addresses and services that each of its NICs allows.
+
+use crate::{
+    scope::covers,
+    state::{NicSpec, PoolState, RuleSet, Vm},
+};
+use std::net::IpAddr;
+use types::firewall::{Peer, PeerGroup};
+use types::traffic::{Direction, IpPrefix, Service};
+use types::{NetworkId, nic::NicOptions};
+
+fn everywhere() -> Vec<IpPrefix> {
+    [IpAddr::from([0_u8; 4]), [0_u8; 16].into()].into_iter().filter_map(|ip| IpPrefix::new(ip, 0)).collect()
+}
+
+impl RuleSet {
+    #[must_use]
+    pub fn applies_to(&self, vm: &Vm) -> bool {
+        let labels = &vm.metadata.labels;
+        vm.spec.firewall.contains(&self.name)
+            || (!self.selector.is_empty() && self.selector.matches(labels) && covers(&self.owner, labels))
+    }
+}
+
+impl Vm {
+    /// Returns the options of a running NIC. The desired ones count, since a revert may bring back an old machine.
+    #[must_use]
+    pub fn options_of<'a>(&'a self, nic: &'a NicSpec) -> &'a NicOptions {
+        &self.spec.nics.iter().find(|it| it.is_same_device(nic)).unwrap_or(nic).options
+    }
+}
+
+impl PoolState {
+    pub fn rule_sets_of(&self, vm: &Vm) -> impl Iterator<Item = &RuleSet> {
+        self.rule_sets.values().filter(|set| set.applies_to(vm))
+    }
+
+    /// Returns whether any VM's NIC options, firewall or host names may differ between two states. Its cost depends only
+    /// on what has changed, whereas resolving one VM's policy reads all VMs.
+    #[must_use]
+    pub fn network_policies_may_differ(&self, other: &Self) -> bool {
+        fn inputs(vm: &Vm) -> impl PartialEq {
+            (&vm.name, &vm.metadata.labels, &vm.spec, &vm.running_spec().nics)
+        }
+        let mut differs = self.settings.access_keys != other.settings.access_keys;
+        self.rule_sets.changes(&other.rule_sets, |_, _, _| differs = true);
+        self.networks.changes(&other.networks, |_, _, _| differs = true);
+        self.vms.changes(&other.vms, |_, old, new| {
+            differs |= old.zip(new).is_none_or(|(old, new)| inputs(old) != inputs(new))
+        });
+        differs
+    }
+
+    /// Returns whether a VM drops the connections in one direction that no rule allows.
+    #[must_use]
+    pub fn is_filtered(&self, vm: &Vm, direction: Direction) -> bool {
+        match direction {
+            Direction::In => !vm.spec.firewall.is_empty() || self.rule_sets_of(vm).next().is_some(),
+            Direction::Out => {
+                self.rule_sets_of(vm).flat_map(|set| &set.rules).any(|rule| rule.direction == direction)
+            }
+        }
+    }
+
+    /// Returns whether a VM's process has more to enforce than the default guard.
+    #[must_use]
+    pub fn has_policy(&self, vm: &Vm) -> bool {
+        self.is_filtered(vm, Direction::In)
+            || vm.spec.nics.iter().any(|nic| nic.options.enforced() != NicOptions::NONE)
+    }
+
+    /// Returns the addresses that a rule's peer stands for on a network. Those of other private and NAT networks are
+    /// left out: they are translated on the way, and may be used again here.
+    #[must_use]
+    pub fn peer_prefixes(&self, set: &RuleSet, peer: &Peer, network: NetworkId) -> Vec<IpPrefix> {
+        let is_peer: &dyn Fn(&Vm) -> bool = match peer {
+            Peer::Any => return everywhere(),
+            Peer::Prefix(prefix) => return vec![*prefix],
+            Peer::RuleSet(name) => &|vm| self.rule_sets.get(name).is_some_and(|it| it.applies_to(vm)),
+            Peer::Selector(selector) => &|vm| selector.matches(&vm.metadata.labels),
+        };
+        let subnet = self.networks.get(&network).and_then(|it| it.addressing.as_ref()).map(|it| it.subnet);
+        let is_routed = |nic: &NicSpec| {
+            self.networks.get(&nic.network).is_some_and(|it| it.link.is_lan())
+                && nic.ip.zip(subnet).is_none_or(|(ip, own)| !own.contains(ip))
+        };
+        let peers = self.vms.values().filter(|vm| covers(&set.owner, &vm.metadata.labels) && is_peer(vm));
+        let nics = peers
+            .flat_map(|vm| &vm.running_spec().nics)
+            .filter(|nic| nic.ip.is_some() && (nic.network == network || is_routed(nic)));
+        nics.flat_map(|nic| nic.options.also.iter().copied().chain(nic.ip.map(IpPrefix::from))).collect()
+    }
+
+    /// Returns the firewall policy of a VM's NIC on a network, which is empty if it has no firewall.
+    #[must_use]
+    pub fn firewall_of(&self, vm: &Vm, network: NetworkId) -> Vec<PeerGroup> {
+        let mut groups: Vec<(_, PeerGroup)> = Vec::new();
+        for (set, rule) in self.rule_sets_of(vm).flat_map(|set| set.rules.iter().map(move |rule| (set, rule)))
+        {
+            let key = (&set.owner, &rule.peer);
+            let at = groups.iter().position(|(known, _)| *known == key).unwrap_or_else(|| {
+                groups.push((
+                    key,
+                    PeerGroup {
+                        prefixes: self.peer_prefixes(set, &rule.peer, network),
+                        ..PeerGroup::default()
+                    },
+                ));
+                groups.len() - 1
+            });
+            let (_, PeerGroup { inbound, outbound, .. }) = &mut groups[at];
+            if rule.direction == Direction::In { inbound } else { outbound }.push(rule.service);
+        }
+        let sends_freely = self.is_filtered(vm, Direction::In) && !self.is_filtered(vm, Direction::Out);
+        let default = sends_freely.then(|| PeerGroup {
+            prefixes: everywhere(),
+            inbound: Vec::new(),
+            outbound: vec![Service::default()],
+        });
+        groups.into_iter().map(|(_, group)| group).chain(default).collect()
+    }
+}
