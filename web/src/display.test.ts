@@ -4,7 +4,7 @@ import { AlertSchema } from "./api/gen/pool/v1/alert_pb.ts";
 import { TaskSchema } from "./api/gen/pool/v1/common_pb.ts";
 import { HostSchema, PoolSchema } from "./api/gen/pool/v1/pool_pb.ts";
 import { create } from "./api/testing.ts";
-import { alertLink, failedImport, hostTone, upgradeSentence } from "./display.ts";
+import { alertLink, failedImport, hostTone, principalName, reasonsOf, upgradeSentence } from "./display.ts";
 
 test("an upgrade waits for the hosts that are behind", () => {
   const pool = create(PoolSchema, { featureLevel: 5 });
@@ -39,4 +39,11 @@ test("backup alerts link to the Backups page", () => {
   expect(path("backup-damaged", "vm web")).toBe("/backups?find=web");
   expect(path("backup-failed", "backup plan nightly")).toBe("/backups");
   expect(path("vm-down", "vm web")).toBe("/vms/web");
+});
+
+test("a host is not shown as a user, nor named twice in its verdict", () => {
+  expect(["host-1", "user-ann", ""].map(principalName)).toEqual(["system", "ann", "system"]);
+  expect(reasonsOf({ host: "h1", reasons: ["host h1 has no swtpm", "host h10 is down"] })).toBe(
+    "has no swtpm; host h10 is down",
+  );
 });

@@ -1,4 +1,4 @@
-import type { Pool } from "./api/gen/pool/v1/pool_pb.ts";
+import type { HostVerdict, Pool } from "./api/gen/pool/v1/pool_pb.ts";
 import type {
   Alert,
   Disk,
@@ -25,9 +25,10 @@ const VM: Record<VmState, Tone> = {
   stopping: "move",
   migrating: "move",
   recovering: "move",
+  importing: "move",
   stopped: "off",
-  paused: "off",
-  suspended: "off",
+  paused: "pause",
+  suspended: "pause",
   failed: "bad",
 };
 const VOLUME: Record<VolumeHealth, Tone> = {
@@ -76,6 +77,20 @@ export const isOffForMaintenance = (host: Host): boolean =>
 
 /** Whether a VM without automatic restart is still placed on a host that is down, where it may still be running. */
 export const isStranded = (vm: Vm): boolean => vm.state === "failed" && vm.host !== "";
+
+/** Whether a VM has neither a running guest nor saved memory. */
+export const isOff = (vm: Vm): boolean => ["stopped", "failed", "importing"].includes(vm.state);
+
+export const whyImporting = (vm: Vm): string =>
+  vm.state === "importing" ? `${vm.name} is being imported: finish the cutover first` : "";
+
+export const replicaState = (state: ReplicaState): string => (state === "gone" ? "unavailable" : state);
+
+/** The reasons of a placement verdict, for display after the host's name. */
+export const reasonsOf = ({ host, reasons }: Pick<HostVerdict, "host" | "reasons">): string =>
+  reasons
+    .map(text => (text.startsWith(`host ${host} `) ? text.slice(`host ${host} `.length) : text))
+    .join("; ");
 
 export function hostTone(host: Host): Tone {
   if (host.state === "lost") return isOffForMaintenance(host) ? "off" : "bad";
@@ -128,6 +143,7 @@ export function vmSentence(vm: Vm): string {
     paused: `Paused${at}.`,
     suspended: "Suspended: the VM's memory is saved in a volume.",
     migrating: `Running${at}. Live migration is in progress.`,
+    importing: "Importing: the VM cannot start before the cutover.",
     recovering: "Restarting on another host after a host failure.",
     failed: isStranded(vm)
       ? `Host ${vm.host} is down, and this VM has no automatic restart.`
@@ -163,6 +179,9 @@ const SETTINGS: Record<string, string> = {
   os: "operating system",
   secure_boot: "Secure Boot",
   tpm: "TPM",
+  uuid: "UUID",
+  cpu_model: "CPU model",
+  nic_names: "NIC names",
   nic_model: "NIC model",
   nic_models: "NIC models",
   memory_max_bytes: "maximum memory",
@@ -215,12 +234,13 @@ export function objectOf(text: string): { kind: string; name: string } {
   return at < 0 ? { kind: "", name: text } : { kind: text.slice(0, at), name: text.slice(at + 1) };
 }
 
-export function taskLabel(task: Task): string {
+export function taskLabel(task: Pick<Task, "kind">): string {
   return TASKS[task.kind] ?? task.kind.replace(".", ": ");
 }
 
-/** The name of the user or host that made a change. */
-export const principalName = (principal: string): string => principal.replace(/^user-/, "") || "system";
+/** The name of the user who made a change, or "system" if a host made it. */
+export const principalName = (principal: string): string =>
+  principal.replace(/^user-|^host-\d+$/, "") || "system";
 
 /** The headline of a failed import. A template import's generated volume name is replaced by the template's name. */
 export function failedImport(task: Task): string {
@@ -245,8 +265,10 @@ export function pathOf(text: string): string {
   // "backup target NAME" or "backup plan NAME".
   if (kind === "backup") return "/backups";
   if (kind === "channel") return "/alerts";
+  if (kind === "image") return "/images";
   if (kind === "template") return "/templates";
   if (kind === "secret" || kind === "registry") return "/settings/containers";
+  if (kind === "firewall") return "/firewall";
   if (kind === "network") return "/networks";
   return "";
 }

@@ -50,7 +50,14 @@ export const PAGES: readonly Page[] = [
   { path: "/backups", name: "Backups", Component: lazy(() => import("./pages/Backups.tsx")) },
   { path: "/backups/:target/*", Component: lazy(() => import("./pages/BackupRepository.tsx")) },
   { path: "/templates", name: "Templates", Component: lazy(() => import("./pages/Templates.tsx")) },
+  { path: "/images", name: "ISOs", Component: lazy(() => import("./pages/templates/Images.tsx")) },
   { path: "/networks", name: "Networks", Component: lazy(() => import("./pages/Networks.tsx")) },
+  {
+    path: "/firewall",
+    name: "Firewall",
+    reads: "FirewallService/List",
+    Component: lazy(() => import("./pages/Firewall.tsx")),
+  },
   {
     path: "/alerts",
     name: "Alerts",

@@ -102,6 +102,7 @@ test("a template is created from a VM, another is updated, and a kernel is delet
   await page.getByRole("button", { name: "Disable weekly updates" }).click();
   await page.getByRole("button", { name: "Enable weekly updates" }).waitFor();
 
+  await page.getByRole("link", { name: "ISOs" }).click();
   const kernels = page.getByRole("list", { name: "Images" });
   await kernels.getByText("14 MiB on 2 hosts").waitFor();
   await kernels.getByRole("button", { name: "Delete" }).click();

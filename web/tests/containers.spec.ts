@@ -102,6 +102,15 @@ describe.runIf(POOL_IMAGE)("a container on real hosts", { timeout: 2 * POLL.time
     await submit("Undo update");
     await tab("Logs");
     await shows("first-sesame");
+  });
+
+  test("starts again when an update that broke it is undone", async () => {
+    expect(() => poolctl("container", "update", "box", "--entrypoint", "/missing")).toThrow("--undo");
+    await expect.poll(() => JSON.parse(poolctl("vm", "show", "box", "-o", "json")).host, POLL).toBeFalsy();
+    await goTo(page, "/vms/box");
+    await press("Undo update");
+    await submit("Undo update");
+    await expect.poll(() => poolctl("container", "exec", "box", "--", "echo", "up"), POLL).toBe("up\n");
     poolctl("container", "rm", "--force", "box");
   });
 
@@ -118,6 +127,10 @@ describe.runIf(POOL_IMAGE)("a container on real hosts", { timeout: 2 * POLL.time
     await press("Add registry");
     await fill({ Host: "registry.invalid", User: "ann", "Password or token": "sesame" });
     await submit("Add");
+    await press("Share");
+    await fill({ "Shared with limited roles": "team=shop" });
+    await submit("Save");
+    await page.getByRole("cell", { name: "team=shop" }).waitFor();
     for (const name of ["Registries", "Secrets"]) {
       await press("Delete", page.getByRole("table", { name }));
       await submit("Delete");

@@ -61,10 +61,11 @@ export const BROWSER_ACTIONS = ["oidc.disable", "oidc.set"];
 export const CONTAINER_CALLS = [
   ...["ContainerImageService/Import", "ContainerImageService/Pull", "ContainerService/Update"],
   ...["RegistryService/Add", "RegistryService/Delete", "SecretService/Create", "SecretService/Delete"],
+  "RegistryService/Share",
 ];
 export const CONTAINER_ACTIONS = [
   ...["container.run", "container.undo", "container.update", "source.obtain"],
-  ...["registry.add", "registry.remove", "secret.remove", "secret.store"],
+  ...["registry.add", "registry.remove", "registry.share", "secret.remove", "secret.store"],
 ];
 
 /** Finds all mutating calls in the console, such as `VmService/Stop`. Their requests have a `meta` field. */

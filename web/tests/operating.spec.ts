@@ -217,6 +217,11 @@ test("activity is searched, and the page of a VM leads to its own", async contex
   const { page, errors, expect } = await at(context, "/activity?pool=usual");
   const events = page.getByRole("main").getByRole("listitem");
   await page.getByText("stopped renewing its lease").waitFor();
+  await page.getByText("Migration of shop-db").waitFor();
+  expect(await page.getByText("prepared").count()).toBe(0);
+  await page.getByLabel("Show raw events").check();
+  await page.getByText("prepared").waitFor();
+  await page.getByLabel("Show raw events").uncheck();
   await page.getByLabel("Type").selectOption("host");
   await expect.poll(() => events.count(), { timeout: 15_000 }).toBe(1);
   await page.getByText("poolctl event list --event host").waitFor({ state: "attached" });

@@ -7,6 +7,8 @@ interface Properties {
   name: string;
   call: string;
   needs: Role;
+  /** Reason why the button is disabled; empty if it is enabled. */
+  why?: string;
   /** Renders the dialog while it is open. */
   children: (close: () => void) => ReactNode;
 }

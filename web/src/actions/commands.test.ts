@@ -7,8 +7,9 @@ import {
   BackupTargetSchema,
 } from "../api/gen/pool/v1/backup_pb.ts";
 import { TaskSchema } from "../api/gen/pool/v1/common_pb.ts";
+import { FirewallSchema } from "../api/gen/pool/v1/firewall_pb.ts";
 import { OidcSpecSchema } from "../api/gen/pool/v1/login_pb.ts";
-import { NetworkSchema, NicSchema } from "../api/gen/pool/v1/network_pb.ts";
+import { NetworkSchema, NicSchema, PortForwardSchema } from "../api/gen/pool/v1/network_pb.ts";
 import { NotificationChannelSchema, SilenceSchema } from "../api/gen/pool/v1/notification_pb.ts";
 import {
   AccessTokenSchema,
@@ -57,7 +58,11 @@ import * as migration from "./migration/migration.ts";
 import * as channel from "./monitoring/channel.ts";
 import * as silence from "./monitoring/silence.ts";
 import { cancelTask } from "./monitoring/task.ts";
+import * as firewall from "./network/firewall.ts";
+import * as forward from "./network/forward.ts";
 import * as network from "./network/network.ts";
+import * as nic from "./network/nic.ts";
+import { PRIVATE_DEFAULTS } from "./network/private.ts";
 import * as cluster from "./placement/cluster.ts";
 import * as group from "./placement/group.ts";
 import * as image from "./template/image.ts";
@@ -151,7 +156,7 @@ function optionCommands(): string[][] {
     ...(["vm", "volume", "template"] as const).map(kind =>
       metadata.commandOf(kind, web, { ...metadata.NO_METADATA, labels: "env=prod" }),
     ),
-    ...[metadata.labelVms, metadata.labelVolumes].map(prompt => prompt.command(web, "env=prod old-")),
+    ...[metadata.labelVms, metadata.labelVolumes].map(prompt => prompt.command(web, "env=prod legacy old-")),
     sshKey.save.command(KEY, sshKey.save.first(KEY)),
     sshKey.remove.command({ name: "laptop" }),
     volume.createCommandOf("data", 20n << 30n, { ...details, replicas: "2" }),
@@ -216,10 +221,11 @@ function containerCommands(): string[][] {
   const vm = {
     ...creation.EMPTY,
     name: "web",
+    ports: "8080:80 53:53/udp",
     machine: "q35",
     memory: "1 GiB",
     disk: "2 GiB",
-    labels: "a=b",
+    labels: "a=b tag",
   };
   return [
     container.runCommandOf({ vm, source: nginx, draft }),
@@ -235,7 +241,38 @@ function containerCommands(): string[][] {
     secret.remove.command({ name: "key", vms: [] }),
     registry.commandOf({ ...registry.EMPTY, host: "registry.example.org", user: "ann", caPem: "PEM" }),
     registry.commandOf({ ...registry.EMPTY, host: "registry.example.org", plainHttp: true }),
+    registry.commandOf({ ...registry.EMPTY, host: "registry.example.org", user: "ann", sharedWith: "all" }),
+    ...["", "team=a,env=b\nteam=c"].map(text => registry.shareCommandOf("registry.example.org", text)),
     registry.remove.command({ host: "registry.example.org" }),
+  ];
+}
+
+function guestNetworkCommands(): string[][] {
+  const lab = create(NetworkSchema, { name: "lab", kind: "nat" });
+  const back = { ...lab, kind: "private", plain: true, routerHost: "h1" };
+  const draft = { ...network.draftOf(lab), kind: "private" } as const;
+  const exit = { exit: "lan", exitIp: "192.0.2.9/24", exitGateway: "192.0.2.1", routerHost: "h1" };
+  const mac = "0a:00:00:00:00:01";
+  return [
+    network.commandOf({ ...draft, ipv6Mode: "ula", dns: "9.9.9.9" }),
+    network.commandOf({ ...draft, ...exit, subnet: "10.8.0.0/16", encryption: "plain" }),
+    network.setCommandOf(lab, { kind: "private", ...exit, ipv6Mode: "routed", ipv6Prefix: "2001:db8::/64" }),
+    network.setCommandOf(back, { encryption: "encrypted", exit: "none", routerHost: "", ipv6Mode: "off" }),
+    forward.commandOf({ network: "lab", vm: "web", protocol: "tcp", ports: "443", guestPort: "8443" }),
+    forward.remove.command({ network: "lab", forward: create(PortForwardSchema, { ports: "tcp/443:8443" }) }),
+    nic.commandOf("web", mac, { net: "dmz", mac: "02:00:00:12:34:56" }),
+    nic.commandOf("web", mac, { ip: "10.8.0.9", also: "10.8.0.2 10.8.0.3", rate: "100 MiB/s", alias: "a b" }),
+    nic.commandOf("web", mac, { vlans: "10 20", allow: "router", guard: "off", forward: "tcp/80:81 udp/53" }),
+    nic.commandOf("web", mac, { ip: "auto", also: "", rate: "", alias: "", forward: "" }),
+    firewall.commandOf("create", "web", {
+      inbound: "icmp\ntcp/22,from=a=b",
+      outbound: "any",
+      selector: "a=b",
+    }),
+    firewall.commandOf("set", "web", { inbound: "", selector: "" }),
+    firewall.remove.command(create(FirewallSchema, { name: "web" })),
+    ...["a b", ""].map(names => firewall.attachCommandOf("web", names)),
+    firewall.explainCommandOf({ from: "web", to: "db", service: "tcp/5432" }),
   ];
 }
 
@@ -254,6 +291,7 @@ test("all commands are on the page that poolctl parses", async () => {
     vm.stop,
     vm.forceOff,
     vm.reboot,
+    vm.reset,
     vm.pause,
     vm.resume,
     vm.suspend,
@@ -308,6 +346,7 @@ test("all commands are on the page that poolctl parses", async () => {
     isStopped: true,
   };
   const net = {
+    ...PRIVATE_DEFAULTS,
     name: "lan",
     bridge: "br0",
     uplink: "eth1",
@@ -364,8 +403,8 @@ test("all commands are on the page that poolctl parses", async () => {
     vm.clone.command(web, "web-copy"),
     vm.clone.alternative?.by.command(web, "web-copy") ?? [],
     vm.resumeAt.command(web, "h2"),
-    snapshot.commandOf(web, "monday", false),
-    snapshot.commandOf(web, "monday", true),
+    snapshot.commandOf(web, { name: "monday" }),
+    snapshot.commandOf(web, { name: "monday", memory: true, description: "Before the upgrade" }),
     snapshot.revert.command(kept),
     snapshot.revert.command(changed),
     snapshot.clone.command(kept, "web-2"),
@@ -379,7 +418,8 @@ test("all commands are on the page that poolctl parses", async () => {
     appliance.commandOf(shop, { name: "web", networks }),
     devices.addDisk.command({ vm: web, part: { volume: "data", size: "" } }),
     devices.removeDisk.command({ vm: web, part: "data" }),
-    devices.addNic.command(web, "lan"),
+    devices.addNic.command({ vm: web, part: { network: "lan", mac: "02:00:00:12:34:56" } }),
+    devices.setDiskModel.command({ vm: web, part: "data" }, "sata"),
     devices.removeNic.command({ vm: web, part: create(NicSchema, { mac: "0a:00:00:00:00:01" }) }),
     devices.forceUnplug.command(web),
     guest.commandOf(web, { kind: "keys", user: "ann", text: KEY }),
@@ -459,12 +499,15 @@ test("all commands are on the page that poolctl parses", async () => {
       tpm: "on",
     }),
     settings.commandOf("web", { machine: "q35", firmware: "uefi", secureBoot: "off", boot: "cdrom,disk" }),
+    settings.commandOf("web", { cpuModel: "host", serialNumber: "", updateKeys: "on", nicNames: "ens18" }),
+    settings.commandOf("web", { uuid: "6f1c2a34-5b6d-4e7f-8a9b-0c1d2e3f4a5b" }),
     settings.commandOf("web", { display: "spice", diskModel: "sata", nicModel: "e1000", timezone: "" }),
     pc.startWithScreen.command(web),
     pc.insertCd.command(web, "win11"),
     pc.ejectCd.command({ vm: web, image: "win11" }),
     ...backupCommands(),
     ...containerCommands(),
+    ...guestNetworkCommands(),
   ];
   const lines = commands.map(words => `poolctl ${quoted(words)}`).join("\n");
   const page = `# Commands that the web console shows\n\n\`poolctl\` parses them in its own tests.\n\n\`\`\`sh\n${lines}\n\`\`\`\n`;
@@ -479,7 +522,7 @@ test("keys and sizes of a new VM are checked before anything is sent", () => {
   expect(wrong({ sshKeys: "ssh-ed25519 cut" })).toEqual(["sshKeys"]);
   expect(wrong({ memory: "much", disk: "-1", vcpus: "0" })).toEqual(["vcpus", "memory", "disk"]);
   const added = { disks: [{ volume: "", size: "0" }], nics: [{ network: "lan", mac: "02:00" }] };
-  expect(wrong({ ...added, userData: "é".repeat(40_000), labels: "prod" })).toEqual([
+  expect(wrong({ ...added, userData: "é".repeat(40_000), labels: "prod!" })).toEqual([
     "userData",
     "disks",
     "nics",

@@ -1,6 +1,7 @@
 import { client } from "../api/client.ts";
 import type { Event } from "../api/gen/pool/v1/common_pb.ts";
 import { EventService } from "../api/gen/pool/v1/pool_pb.ts";
+import { sentenceOf } from "./sentences.ts";
 
 /** The filter of the Activity page. */
 export interface Filter {
@@ -41,7 +42,8 @@ interface Entry {
 }
 
 export function fits({ kind, object, message }: Entry, filter: Filter): boolean {
-  const text = `${object} ${message}`.toLowerCase();
+  const { name, rest } = sentenceOf({ object, message });
+  const text = `${object} ${message} ${name}${rest}`.toLowerCase();
   const words = filter.find.toLowerCase().split(/\s+/);
   return (
     (!filter.kind || kind.startsWith(`${filter.kind}.`)) &&

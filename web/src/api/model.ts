@@ -20,6 +20,7 @@ export type VmState =
   | "suspended"
   | "migrating"
   | "recovering"
+  | "importing"
   | "failed";
 export type HostDuty = "active" | "cordoned" | "draining" | "maintenance";
 export type HostState = "joining" | "up" | "lost" | "removed" | "cordoned" | "draining" | "maintenance";

@@ -30,3 +30,22 @@ export function useQuery<Value>(
   const again = useCallback(() => setTurn(now => now + 1), []);
   return { ...state, again };
 }
+
+const POLL_MS = 5000;
+
+/** Like `useQuery`, and also reloads while the page is visible, for data that changes without an event. */
+export const usePolledQuery: typeof useQuery = (call, about) => {
+  const answer = useQuery(call, about);
+  const { again, value, fault } = answer;
+  useEffect(() => {
+    let isPending = !value && !fault;
+    const timer = setInterval(() => {
+      // A reload would cancel a slow request.
+      if (document.hidden || isPending) return;
+      isPending = true;
+      again();
+    }, POLL_MS);
+    return () => clearInterval(timer);
+  }, [again, value, fault]);
+  return answer;
+};

@@ -1,10 +1,14 @@
 import { createRouterTransport } from "@connectrpc/connect";
 import { use } from "../api/client.ts";
+import { VM_RULES } from "../api/gen/limits.ts";
 import { serveBackups } from "./backups.ts";
 import { serveClusters } from "./clusters.ts";
+import { addIngress, serveContainers } from "./containers.ts";
 import { serveDisks } from "./disks.ts";
+import { serveFirewall } from "./firewall.ts";
 import { serveImages } from "./images.ts";
 import { serveMonitoring } from "./monitoring.ts";
+import { serveNetworks } from "./networks.ts";
 import { servePool } from "./pool.ts";
 import { serveRecovery } from "./recovery.ts";
 import { fill, type Scene } from "./sample.ts";
@@ -22,11 +26,18 @@ export async function install(): Promise<void> {
   const scene = (sessionStorage.getItem("pool") ?? "usual") as Scene;
   const world = new World();
   fill(world, scene);
+  if (scene === "private" || scene === "limited") {
+    addIngress(world);
+    world.pool.featureLevel = VM_RULES.firewall.level;
+  }
   use(
     createRouterTransport(router => {
       serveVms(router, world);
       servePool(router, world, scene);
       serveRest(router, world, scene);
+      serveNetworks(router, world, scene);
+      serveFirewall(router, world);
+      serveContainers(router);
       serveUsers(router, world, scene);
       serveUploads(router, world);
       serveImages(router, world);

@@ -9,6 +9,7 @@ import {
   VmSnapshotSchema,
   VmSpecSchema,
 } from "../api/gen/pool/v1/pool_pb.ts";
+import { changeNic } from "./networks.ts";
 import { BOOT_MS, boot, verdicts } from "./placement.ts";
 import { missing, refuse } from "./refuse.ts";
 import type { World } from "./world.ts";
@@ -25,7 +26,11 @@ export function serveLifecycle(world: World): Partial<ServiceImpl<typeof VmServi
   /** IDs of VMs that were created without a `spec`, as by an old client. */
   const old = new Set<bigint>();
   const snapshots: VmSnapshot[] = [];
-  const keep = (vm: Vm, name: string, more: { memory?: boolean; deleteMs?: bigint } = {}): void => {
+  const keep = (
+    vm: Vm,
+    name: string,
+    more: { memory?: boolean; description?: string; deleteMs?: bigint } = {},
+  ): void => {
     const disks = vm.disks.map(disk => `${disk}@${name}`);
     const state = { id: world.id(), createdMs: BigInt(Date.now()), state: "ready", frozen: vm.host !== "" };
     snapshots.push(create(VmSnapshotSchema, { ...state, ...more, vm: vm.name, name, disks }));
@@ -48,6 +53,9 @@ export function serveLifecycle(world: World): Partial<ServiceImpl<typeof VmServi
         haPriority,
         disks: wanted.get(vm.id) ?? vm.disks,
         nics,
+        pc: vm.pc,
+        firewall: { names: vm.ruleSets },
+        container: vm.container && { secrets: ["key:tls.key"] },
         hostname: "",
         stopTimeoutS: 0,
         freeze: true,
@@ -69,7 +77,7 @@ export function serveLifecycle(world: World): Partial<ServiceImpl<typeof VmServi
       if (!spec) old.add(vm.id);
       return vm;
     },
-    set: ({ vm, name, spec, removeDisks, newDiskBytes, force }) => {
+    set: ({ vm, name, spec, removeDisks, newDiskBytes, force, changeNics }) => {
       const row = found(vm);
       const before = wanted.get(row.id) ?? row.disks;
       const added = newDiskBytes.map(
@@ -90,6 +98,20 @@ export function serveLifecycle(world: World): Partial<ServiceImpl<typeof VmServi
         ...row,
         name: name || row.name,
         disks: [...disks, ...used],
+        nics: [
+          ...row.nics.map(nic => changeNics.reduce(changeNic, nic)),
+          ...(spec?.nics ?? []).map(nic => ({
+            ...nic,
+            mac: nic.mac || `0a:00:00:00:96:0${row.nics.length}`,
+          })),
+        ],
+        pc: row.pc && {
+          ...row.pc,
+          ...spec?.pc,
+          boot: spec?.pc?.boot.length ? spec.pc.boot : row.pc.boot,
+          diskModels: { ...row.pc.diskModels, ...spec?.pc?.diskModels },
+        },
+        ruleSets: spec?.firewall?.names ?? row.ruleSets,
         memoryBytes: spec?.memoryBytes ?? row.memoryBytes,
         haPriority: spec?.haPriority ?? row.haPriority,
         pending: row.host ? pending : [],
@@ -117,8 +139,8 @@ export function serveLifecycle(world: World): Partial<ServiceImpl<typeof VmServi
       world.endTask(task);
       return task;
     },
-    snapshot: ({ vm, name, memory }) => {
-      keep(found(vm), name, { memory });
+    snapshot: ({ vm, name, memory, description }) => {
+      keep(found(vm), name, { memory, description });
       const task = world.addTask("vm.snapshot", `vm ${vm}`);
       setTimeout(() => world.endTask(task), 500);
       return task;

@@ -46,7 +46,13 @@ export function migrate(world: World, vm: Vm, target: string, policy = "default"
     startedMs: BigInt(Date.now()),
   });
   world.vms.put({ ...vm, state: "migrating" });
-  world.say("vm.desired", `vm ${vm.name}`, `to move to host ${target}, by ann`);
+  const say = (message: string) => world.say("migration.phase", `migration mig-${migration.id}`, message);
+  for (const message of [
+    `migrating vm ${vm.name} from host ${vm.host} to host ${target}`,
+    "prepared",
+    "copying",
+  ])
+    say(message);
   const record: MigrationRecord = create(MigrationRecordSchema, { connections: 4, blackoutExpectedMs: 38 });
   const state = {
     left: memory,
@@ -85,6 +91,7 @@ export function migrate(world: World, vm: Vm, target: string, policy = "default"
       record.pagesRemaining = 0n;
       world.say("vm.placed", `vm ${vm.name}`, `placed on host ${target}`);
     }
+    say(outcome);
     delete record.etaMs;
     publish({ outcome, phase: isDone ? "done" : "aborted", endedMs: BigInt(Date.now()) });
     world.endTask(task);

@@ -1,6 +1,9 @@
-import type { MessageInitShape } from "@bufbuild/protobuf";
-import { HA_PRIORITY_DEFAULT } from "../api/gen/limits.ts";
+import { create, type MessageInitShape } from "@bufbuild/protobuf";
+import { HA_PRIORITY_DEFAULT, VM_RULES } from "../api/gen/limits.ts";
+import { TaskProgressSchema } from "../api/gen/pool/v1/common_pb.ts";
+import { PcSpecSchema } from "../api/gen/pool/v1/pc_pb.ts";
 import type { HostSchema } from "../api/gen/pool/v1/pool_pb.ts";
+import { VmImportSchema } from "../api/gen/pool/v1/warm_import_pb.ts";
 import { HOSTILE, HOSTILE_OUTPUT, SAMPLE } from "./names.ts";
 import { GIB, type World } from "./world.ts";
 
@@ -18,6 +21,9 @@ export type Scene =
   | "no-quorum"
   | "silent"
   | "login"
+  | "private"
+  | "imports"
+  | "limited"
   | "viewer";
 
 function host(world: World, name: string, more: MessageInitShape<typeof HostSchema> = {}): void {
@@ -123,6 +129,28 @@ function loseVolume(world: World): void {
   });
 }
 
+/** Makes `wiki` a q35 VM, and `kiosk` a VM that is being imported. */
+function addImports(world: World): void {
+  world.pool.featureLevel = VM_RULES["pc.cpu_model"].level;
+  const pc = create(PcSpecSchema, {
+    os: "linux",
+    machineType: "pc-q35-7.2",
+    diskModel: "sata",
+    cpuModel: "host",
+    serialNumber: "uuid",
+  });
+  const warmImport = create(VmImportSchema, {
+    source: "/etc/pve/qemu-server/104.conf",
+    lastPassMs: BigInt(Date.now() - 20 * MINUTE),
+  });
+  const [wiki, kiosk] = [world.vm("wiki"), world.vm("kiosk")];
+  if (wiki) world.vms.put({ ...wiki, pc });
+  if (kiosk) world.vms.put({ ...kiosk, pc, state: "importing", warmImport });
+  const progress = create(TaskProgressSchema, { permille: 420 });
+  for (const disk of ["kiosk-0", "other"])
+    world.tasks.put({ ...world.addTask("volume.import", `volume ${disk}`), progress });
+}
+
 /** Converts GiB to bytes, rounded to whole MiB. */
 const size = (gib: number): bigint => BigInt(Math.round(gib * 1024)) * 1024n ** 2n;
 const hex = (number: number): string => number.toString(16).padStart(2, "0");
@@ -134,7 +162,7 @@ export function fill(world: World, scene: Scene): void {
     world.say("pool.created", "pool lab", "the pool was founded", 5 * MINUTE);
     return;
   }
-  const isLost = scene !== "healthy";
+  const isLost = scene !== "healthy" && scene !== "imports";
   for (const name of Object.keys(SAMPLE)) {
     host(
       world,
@@ -168,8 +196,8 @@ export function fill(world: World, scene: Scene): void {
   if (stopped) world.vms.put({ ...stopped, state: "stopped", host: "" });
   world.count();
   const events: [number, string, string, string][] = [
-    [125, "vm.created", "vm wiki-2", "created by ops"],
-    [40, "volume.scrubbed", "volume mail-0", "scrubbed: 212 GiB read, no damage"],
+    [125, "vm.created", "vm wiki-2", "created by user-ops"],
+    [40, "volume.scrubbed", "volume mail-0", "54272 blocks compared, 0 damaged, 0 repaired"],
   ];
   if (isLost) {
     events.push(
@@ -188,6 +216,7 @@ export function fill(world: World, scene: Scene): void {
   }
   for (const [minutes, kind, object, message] of events.toSorted((one, other) => other[0] - one[0]))
     world.say(kind, object, message, minutes * MINUTE);
+  if (scene === "imports") addImports(world);
   if (scene === "held") world.setPool({ haBraked: true });
   if (scene === "lost") loseVolume(world);
   if (scene === "no-quorum") world.missing = ["h3", "h4", "h5"];

@@ -2,11 +2,8 @@ import { Code, type ConnectRouter } from "@connectrpc/connect";
 import { MOVES_OUT_MAX } from "../api/gen/limits.ts";
 import { FiguresService } from "../api/gen/pool/v1/figures_pb.ts";
 import { LiveService } from "../api/gen/pool/v1/live_pb.ts";
-import { NetworkService } from "../api/gen/pool/v1/network_pb.ts";
 import { EventService, GroupService, type Host, HostService } from "../api/gen/pool/v1/pool_pb.ts";
 import { SessionService } from "../api/gen/pool/v1/session_pb.ts";
-import { typed } from "../api/model.ts";
-import { isUp } from "../display.ts";
 import { migrate } from "./migration.ts";
 import { missing, refuse } from "./refuse.ts";
 import type { Scene } from "./sample.ts";
@@ -58,6 +55,14 @@ export function serveRest(router: ConnectRouter, world: World, scene: Scene): vo
     audit: () => ({
       records: [
         { revision: 9n, timeMs: BigInt(Date.now()), principal: "ann", action: "vm.start", object: "vm wiki" },
+        {
+          revision: 10n,
+          timeMs: BigInt(Date.now()),
+          principal: "ops",
+          action: "container.exec",
+          object: "vm ingress",
+          detail: "sh -c 'echo `id` <b>'",
+        },
       ],
     }),
   });
@@ -88,40 +93,6 @@ export function serveRest(router: ConnectRouter, world: World, scene: Scene): vo
       });
       // Leave a gap, as if a host had been down for some minutes.
       return { object, stepMs: BigInt(stepMs), points: points.filter((_, at) => at < 300 || at > 340) };
-    },
-  });
-  const addresses = { subnet: "10.20.0.0/16", gateway: "", dns: [] as string[] };
-  const link = { kind: "bridge", bridge: "br0", uplink: "", vlan: 0, ipv6: "lan" };
-  const lan = { id: 5n, name: "lan", ...link, ...addresses };
-  router.service(NetworkService, {
-    list: () => ({
-      networks:
-        scene === "empty"
-          ? []
-          : [
-              {
-                ...lan,
-                vms: [...world.vms.all.values()].map(vm => vm.name),
-                hosts: [...world.hosts.all.values()].map(host => ({
-                  host: host.name,
-                  state: isUp(typed(host)) ? "ready" : "missing",
-                })),
-              },
-            ],
-    }),
-    create: ({ name, subnet }) => ({ name, subnet }),
-    set: ({ name, bridge, uplink, vlan, ipv6, subnet, gateway, dns }) => {
-      lan.name = name ?? lan.name;
-      lan.kind = vlan || uplink ? "vlan" : bridge ? "bridge" : lan.kind;
-      lan.bridge = bridge ?? lan.bridge;
-      lan.uplink = uplink ?? lan.uplink;
-      lan.vlan = vlan ?? lan.vlan;
-      lan.ipv6 = ipv6 ?? lan.ipv6;
-      lan.subnet = subnet ?? lan.subnet;
-      lan.gateway = gateway ?? lan.gateway;
-      lan.dns = dns?.servers ?? lan.dns;
-      world.say("network.changed", `network ${lan.name}`, "changed by ann");
-      return lan;
     },
   });
   const groups = [

@@ -21,7 +21,9 @@ export function serveUsers(router: ConnectRouter, world: World, scene: Scene): v
     UserSchema,
     scene === "viewer"
       ? { name: "guest", role: "viewer", calls: ["pool.v1.LiveService/Watch"] }
-      : { name: "ann", role: "admin", hasPassword: true },
+      : scene === "limited"
+        ? { name: "shop", role: "operator", selector: "team=shop" }
+        : { name: "ann", role: "admin", hasPassword: true },
   );
   const ops = create(UserSchema, { name: "ops", role: "operator" });
   const users = new Map([me, ops].map(user => [user.name, user] as const));

@@ -39,7 +39,7 @@ test("mistyped selectors and labels are refused", () => {
   ])
     expect(parseSelector(text), text).toBeUndefined();
   for (const text of [
-    "a",
+    "a a=1",
     "a!=1",
     "a=1,a=2",
     "a/b/c=1",

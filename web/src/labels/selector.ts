@@ -43,13 +43,13 @@ const splitPairs = (text: string): string[][] => (text.match(/[^\s,]+/g) ?? []).
 export const parsePairs = (text: string): Labels =>
   Object.fromEntries(splitPairs(text).map(([key, value = ""]) => [key, value]));
 
-/** Returns a validation error for KEY=VALUE pairs, or "". */
+/** Returns a validation error for KEY=VALUE pairs and bare keys, or "". */
 export function pairsError(text: string): string {
   const keys = new Set<string>();
   for (const pair of splitPairs(text)) {
     const [key = "", value = ""] = pair;
-    if (pair.length !== 2 || !isKey(key) || !isValue(value))
-      return `“${pair.join("=")}” is not a label: write KEY=VALUE, each with up to ${WORD_BYTES_MAX} letters and digits, and “-”, “_” or “.” between them`;
+    if (pair.length > 2 || !isKey(key) || !isValue(value))
+      return `“${pair.join("=")}” is not a label: write KEY or KEY=VALUE, each with up to ${WORD_BYTES_MAX} letters and digits, and “-”, “_” or “.” between them`;
     if (keys.has(key)) return `The label “${key}” is given twice: keep one value`;
     keys.add(key);
   }
@@ -61,3 +61,9 @@ export const pairsOf = (labels: Labels): string[] =>
   Object.entries(labels)
     .map(([key, value]) => `${key}=${value}`)
     .sort();
+
+/** Shortens a pair with an empty value to its key. Commands and selectors need the whole pair. */
+export const tagOf = (pair: string): string => pair.replace(/=$/, "");
+
+/** Formats labels as they are shown and entered. */
+export const tagsOf = (labels: Labels): string[] => pairsOf(labels).map(tagOf);

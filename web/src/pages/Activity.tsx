@@ -8,8 +8,10 @@ import { useQuery } from "../api/useQuery.ts";
 import { useLive, useTitle } from "../live/index.ts";
 import { forbidden, useUser } from "../live/session.ts";
 import { Command } from "../ui/Command.tsx";
+import { Check } from "../ui/Form.tsx";
 import { moment } from "../ui/format.ts";
 import { Loading } from "../ui/Notice.tsx";
+import { plain } from "../ui/plain.ts";
 import { Search } from "../ui/Search.tsx";
 import { quoted } from "../ui/shell.ts";
 import { Text } from "../ui/Text.tsx";
@@ -125,6 +127,7 @@ function Filters({ tab, filter, result, set }: FiltersProperties) {
 
 function AllEvents({ filter }: { filter: Filter }) {
   const live = useLive(pool => pool.events);
+  const [isRaw, setRaw] = useState(false);
   const [wanted, setWanted] = useState(PAGE);
   const { value, fault, again } = useQuery(signal => read(filter, wanted, signal), [filter, wanted]);
   const known = value?.revision ?? 0n;
@@ -138,7 +141,10 @@ function AllEvents({ filter }: { filter: Filter }) {
   const shown = [...newer, ...(value?.events ?? [])].filter(event => fits(event, filter));
   return (
     <>
-      <Events events={shown} />
+      <div className="tools">
+        <Check label="Show raw events" value={isRaw} onChange={setRaw} />
+      </div>
+      <Events events={shown} isRaw={isRaw} />
       <FaultText fault={fault} />
       <div className="tools" style={{ marginTop: 12 }}>
         {!value?.isAll && (
@@ -160,8 +166,8 @@ function AllEvents({ filter }: { filter: Filter }) {
 function Audit({ filter }: { filter: Filter }) {
   const answer = useQuery(signal => client(EventService).audit({}, { signal }), []);
   const records = answer.value?.records
-    .filter(({ action, object, principal }) =>
-      fits({ kind: action, object, message: `${principal} ${action}` }, filter),
+    .filter(({ action, object, principal, detail }) =>
+      fits({ kind: action, object, message: `${principal} ${action} ${detail}` }, filter),
     )
     .toReversed();
   if (!records) return answer.fault ? <FaultText fault={answer.fault} /> : <Loading />;
@@ -175,7 +181,12 @@ function Audit({ filter }: { filter: Filter }) {
               <b>
                 <Text>{record.principal}</Text>
               </b>{" "}
-              {record.action} <ObjectLink object={record.object} />
+              {record.action} <ObjectLink object={record.object} />{" "}
+              {record.detail && (
+                <code className="wrap">
+                  <bdi>{plain(record.detail, record.detail.length)}</bdi>
+                </code>
+              )}
             </span>
           </li>
         ))}

@@ -13,6 +13,7 @@ import {
   hostSentence,
   hostTone,
   isUp,
+  replicaState,
   replicaTone,
   vmPath,
   vmTone,
@@ -236,7 +237,7 @@ function Replicas({ host, volumes }: { host: string; volumes: readonly Volume[] 
             <Link to={volumePath(volume.name)}>
               <Text>{volume.name}</Text>
             </Link>
-            <State tone={replicaTone(state)}>{state}</State>
+            <State tone={replicaTone(state)}>{replicaState(state)}</State>
           </li>
         );
       })}

@@ -7,7 +7,7 @@ import { bytes, count, percent } from "../ui/format.ts";
 import { Loading } from "../ui/Notice.tsx";
 import type { Field } from "../ui/Records.tsx";
 import { Note, Records } from "../ui/Records.tsx";
-import { Bar, State } from "../ui/State.tsx";
+import { Bar, CpuLoad, State } from "../ui/State.tsx";
 import { FailurePlan } from "./host/FailurePlan.tsx";
 import { JoinTokens } from "./host/JoinTokens.tsx";
 import { Links } from "./host/Links.tsx";
@@ -54,10 +54,10 @@ const fieldsOf = (vms: readonly Vm[], leader: string | undefined): Field<Host>[]
     cell: host =>
       isWorker(host) &&
       host.cpuPermille !== undefined && (
-        <>
+        <CpuLoad permille={host.cpuPermille}>
           {percent(host.cpuPermille)} of {count(host.cpus, "CPU")}
           <Bar permille={host.cpuPermille} />
-        </>
+        </CpuLoad>
       ),
   },
   {

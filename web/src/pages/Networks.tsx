@@ -1,34 +1,42 @@
 import { useState } from "react";
 import { ActionButton, Button, FaultText } from "../actions/ActionButton.tsx";
 import { FormDialog } from "../actions/FormDialog.tsx";
+import { hasForwards } from "../actions/network/forward.ts";
 import {
   commandOf,
   create,
   fieldErrorsOf,
+  hasLink,
   type Kind,
   type NewNetwork,
   remove,
 } from "../actions/network/network.ts";
+import { PRIVATE_DEFAULTS } from "../actions/network/private.ts";
 import { client } from "../api/client.ts";
 import { NetworkService } from "../api/gen/pool/v1/network_pb.ts";
 import type { Network } from "../api/model.ts";
-import { useQuery } from "../api/useQuery.ts";
+import { usePolledQuery } from "../api/useQuery.ts";
+import { useGuestNetworksReason } from "../live/features.ts";
 import { useLive, useTitle } from "../live/index.ts";
+import { useUser } from "../live/session.ts";
 import { Choice, Fold, Select, TextField } from "../ui/Form.tsx";
 import { count, list } from "../ui/format.ts";
 import { Empty, Loading } from "../ui/Notice.tsx";
 import { Glyph } from "../ui/State.tsx";
 import { Text } from "../ui/Text.tsx";
+import { Forwards } from "./networks/Forwards.tsx";
+import { PrivateFields } from "./networks/PrivateFields.tsx";
+import { Router } from "./networks/Router.tsx";
 import { EditNetwork, IPV6, OPEN_HINT } from "./parts/EditNetwork.tsx";
 import { LinkFields, RangeFields } from "./parts/NetworkFields.tsx";
 
 const NAT_LIMITS =
-  "With NAT, VMs on different hosts cannot reach each other, and only a VM's own host can connect to it. For servers, use a bridge or VLAN.";
+  "With NAT, VMs on different hosts cannot reach each other, and outside clients need a port forward. For servers, use another type.";
 
 export default function Networks() {
   useTitle("Networks");
   const newest = useLive(pool => pool.events.find(event => event.kind === "network.changed")?.revision);
-  const answer = useQuery(signal => client(NetworkService).list({}, { signal }), [newest]);
+  const answer = usePolledQuery(signal => client(NetworkService).list({}, { signal }), [newest]);
   const [isOpen, setOpen] = useState(false);
   const networks = answer.value?.networks;
   const button = (
@@ -49,15 +57,21 @@ export default function Networks() {
       {!networks && !answer.fault && <Loading />}
       {networks?.length === 0 && (
         <Empty title="No networks" action={button}>
-          A bridge or VLAN connects VMs to each other and to your LAN. NAT needs no preparation, but gives
-          them only outbound access.
+          A bridge or VLAN connects VMs to each other and to your LAN. A private network connects them across
+          hosts, behind its own router. NAT needs no preparation.
         </Empty>
       )}
       {networks?.map(network => (
-        <NetworkSection key={String(network.id)} network={network} />
+        <NetworkSection
+          key={String(network.id)}
+          network={network}
+          networks={networks}
+          onChange={answer.again}
+        />
       ))}
       {isOpen && (
         <Create
+          networks={networks ?? []}
           onClose={() => {
             setOpen(false);
             answer.again();
@@ -69,11 +83,18 @@ export default function Networks() {
 }
 
 function kindOf(network: Network): string {
+  if (network.kind === "private") return `private, ${network.plain ? "not encrypted" : "encrypted"}`;
   if (network.kind === "vlan") return `VLAN ${network.vlan} on ${network.uplink}`;
   return network.kind === "nat" ? "NAT on each host" : `bridge ${network.bridge}`;
 }
 
-function NetworkSection({ network }: { network: Network }) {
+interface SectionProperties {
+  network: Network;
+  networks: readonly Network[];
+  onChange: () => void;
+}
+
+function NetworkSection({ network, networks, onChange }: SectionProperties) {
   const [isOpen, setOpen] = useState(false);
   const wrong = network.hosts.filter(host => host.state !== "ready");
   return (
@@ -93,9 +114,10 @@ function NetworkSection({ network }: { network: Network }) {
           <ActionButton action={remove} target={network} />
         </div>
       </div>
-      {isOpen && <EditNetwork network={network} onClose={() => setOpen(false)} />}
+      {isOpen && <EditNetwork network={network} networks={networks} onClose={() => setOpen(false)} />}
       <ul className="list" style={{ marginTop: 8 }}>
         {network.kind === "nat" && <li className="soft">{NAT_LIMITS}</li>}
+        <Router network={network} />
         {network.warnings.map(warning => (
           <li key={warning}>
             <Glyph tone="warn" /> <Text>{warning}</Text>{" "}
@@ -131,24 +153,29 @@ function NetworkSection({ network }: { network: Network }) {
           </li>
         )}
       </ul>
+      {hasForwards(network.kind) && <Forwards network={network} onChange={onChange} />}
     </section>
   );
 }
 
 const KINDS = [
+  { value: "private", label: "Private", note: "spans all hosts, with its own router" },
   { value: "nat", label: "NAT", note: "for labs: outbound traffic uses the host's address" },
   { value: "bridge", label: "Bridge", note: "must exist on every host" },
   { value: "vlan", label: "VLAN", note: "the uplink must exist on every host" },
 ];
 
-function Create({ onClose }: { onClose: () => void }) {
+function Create({ networks, onClose }: { networks: readonly Network[]; onClose: () => void }) {
+  const isLimited = Boolean(useUser()?.selector);
+  const levelReason = useGuestNetworksReason();
   const [draft, setDraft] = useState<NewNetwork>({
+    ...PRIVATE_DEFAULTS,
     name: "lab",
-    kind: "nat",
+    kind: isLimited ? "private" : "nat",
     bridge: "",
     uplink: "",
     vlan: "",
-    subnet: "10.20.0.0/24",
+    subnet: isLimited ? "" : "10.20.0.0/24",
     gateway: "",
     dns: "",
     open: "",
@@ -156,6 +183,8 @@ function Create({ onClose }: { onClose: () => void }) {
     excluded: "",
     ipv6: "lan",
   });
+  const isPrivate = draft.kind === "private";
+  const why = isPrivate && levelReason;
   const fieldErrors = fieldErrorsOf(draft, draft);
   const field = (key: keyof NewNetwork) => ({
     value: draft[key],
@@ -168,46 +197,57 @@ function Create({ onClose }: { onClose: () => void }) {
     <FormDialog
       title="Create network"
       verb="Create"
-      isReady={Object.keys(fieldErrors).length === 0}
+      isReady={!why && Object.keys(fieldErrors).length === 0}
       command={commandOf(draft)}
       submit={meta => create(draft, meta)}
       onClose={onClose}
     >
       <TextField label="Name" required {...field("name")} />
-      <Choice label="Type" options={KINDS} value={draft.kind} onChange={change} />
-      {draft.kind === "nat" ? (
+      <Choice
+        label="Type"
+        options={KINDS.filter(kind => !isLimited || kind.value === "private")}
+        value={draft.kind}
+        onChange={change}
+      />
+      {(why || draft.kind === "nat") && (
         <p>
-          <Glyph tone="warn" /> {NAT_LIMITS}
+          <Glyph tone="warn" /> {why || NAT_LIMITS}
         </p>
-      ) : (
-        <LinkFields isVlan={draft.kind === "vlan"} field={field} />
       )}
+      {hasLink(draft.kind) && <LinkFields isVlan={draft.kind === "vlan"} field={field} />}
       <TextField
         label="Subnet"
         required={draft.kind === "nat"}
         hint={
           draft.kind === "nat"
             ? "The pool assigns addresses from this subnet to VMs."
-            : "Leave empty if the network has its own DHCP server."
+            : isPrivate
+              ? "Leave empty to let the pool choose a /24."
+              : "Leave empty if the network has its own DHCP server."
         }
         {...field("subnet")}
       />
-      {draft.kind !== "nat" && draft.subnet && <TextField label="Gateway" {...field("gateway")} />}
-      {draft.subnet && (
+      {isPrivate && <PrivateFields networks={networks} field={field} />}
+      {hasLink(draft.kind) && draft.subnet && <TextField label="Gateway" {...field("gateway")} />}
+      {(draft.subnet || isPrivate) && (
         <TextField
           label="DNS servers"
-          placeholder={draft.kind === "nat" ? "those of the VM's host" : "none"}
+          placeholder={
+            draft.kind === "nat" ? "those of the VM's host" : isPrivate ? "those of the hosts" : "none"
+          }
           hint="Separate with spaces."
           {...field("dns")}
         />
       )}
-      <Fold title="Advanced">
-        {draft.subnet && <RangeFields field={field} />}
-        {draft.kind === "nat" && (
-          <TextField label="Allowed destinations" hint={OPEN_HINT} {...field("open")} />
-        )}
-        {draft.kind !== "nat" && <Select label="IPv6 for guests" options={IPV6} {...field("ipv6")} />}
-      </Fold>
+      {(draft.subnet || !isPrivate) && (
+        <Fold title="Advanced">
+          {draft.subnet && <RangeFields field={field} />}
+          {draft.kind === "nat" && (
+            <TextField label="Allowed destinations" hint={OPEN_HINT} {...field("open")} />
+          )}
+          {hasLink(draft.kind) && <Select label="IPv6 for guests" options={IPV6} {...field("ipv6")} />}
+        </Fold>
+      )}
     </FormDialog>
   );
 }

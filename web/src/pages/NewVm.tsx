@@ -73,7 +73,7 @@ export default function NewVm() {
       </nav>
       {isContainer ? (
         <Suspense fallback={<Loading />}>
-          <NewContainer networks={names} template={search.get("from") ?? ""} />
+          <NewContainer networks={networks.value.networks} template={search.get("from") ?? ""} />
         </Suspense>
       ) : isIso ? (
         <Install networks={names} />

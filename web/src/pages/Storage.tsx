@@ -17,6 +17,7 @@ import { Text } from "../ui/Text.tsx";
 import { DiskActions } from "./host/Disks.tsx";
 import { ObjectLink } from "./parts/Link.tsx";
 import { sumOf, Totals, Usage } from "./parts/Totals.tsx";
+import { usableBytes } from "./storage/usable.ts";
 
 const LARGEST_SHOWN = 8;
 
@@ -91,6 +92,18 @@ export default function Storage() {
 function Capacity({ disks, volumes }: { disks: readonly Disk[]; volumes: readonly Volume[] }) {
   const capacity = sumOf(disks, disk => disk.capacityBytes);
   const used = sumOf(disks, disk => disk.usedBytes);
+  const hosts = [...new Set(disks.map(disk => disk.host))].map(host =>
+    disks.filter(disk => disk.host === host),
+  );
+  const wanted = useLive(({ pool }) => pool?.replicasDefault ?? 1);
+  const replicas = Math.max(1, Math.min(wanted, hosts.length));
+  const usable = (space: (disk: Disk) => bigint) =>
+    bytes(
+      usableBytes(
+        hosts.map(own => Math.max(0, sumOf(own, space))),
+        replicas,
+      ),
+    );
   const replicated = sumOf(volumes, volume => Number(volume.sizeBytes) * volume.replicasWanted);
   return (
     <Totals
@@ -102,6 +115,11 @@ function Capacity({ disks, volumes }: { disks: readonly Disk[]; volumes: readonl
           `${percent((1000 * used) / Math.max(1, capacity))}, including other files on the disks`,
         ],
         ["Free", bytes(Math.max(0, capacity - used)), "before replication"],
+        [
+          "Usable capacity",
+          usable(disk => disk.capacityBytes),
+          `${usable(disk => disk.capacityBytes - disk.usedBytes)} free, with ${count(replicas, "replica")}`,
+        ],
         [
           "Provisioned",
           bytes(sumOf(volumes, volume => volume.sizeBytes)),

@@ -18,7 +18,6 @@ import { useQueryParams } from "../ui/useQueryParams.ts";
 import { ImportContainer } from "./container/ImportContainer.tsx";
 import { Import } from "./parts/Import.tsx";
 import { EditMetadata, Metadata } from "./parts/Metadata.tsx";
-import { Images } from "./templates/Images.tsx";
 
 export default function Templates() {
   useTitle("Templates");
@@ -78,7 +77,6 @@ export default function Templates() {
       {found?.map(template => (
         <TemplateSection key={String(template.id)} template={template} onChange={answer.again} />
       ))}
-      {templates && <Images />}
       {isOpen && <Import kind="template" onClose={() => setOpen(false)} />}
     </>
   );

@@ -20,6 +20,7 @@ import { Overview } from "./vm/Overview.tsx";
 const Console = lazy(() => import("./vm/Console.tsx"));
 const Output = lazy(() => import("./container/Output.tsx"));
 const Screen = lazy(() => import("./vm/Screen.tsx"));
+const Network = lazy(() => import("./vm/Network.tsx"));
 const Snapshots = lazy(() => import("./vm/Snapshots.tsx"));
 const Backups = lazy(() => import("./vm/Backups.tsx"));
 const Settings = lazy(() => import("./vm/Settings.tsx"));
@@ -30,6 +31,7 @@ const TABS = [
   { path: "shell", name: "Shell", when: (vm: VmRow) => vm.container },
   { path: "screen", name: "Screen", when: (vm: VmRow) => vm.pc && !vm.container },
   { path: "console", name: "Console" },
+  { path: "network", name: "Network" },
   { path: "snapshots", name: "Snapshots" },
   { path: "backups", name: "Backups" },
   { path: "settings", name: "Settings" },
@@ -63,6 +65,8 @@ export default function Vm() {
           <Output vm={vm} isShell={tab === "shell"} key={`${vm.id} ${tab}`} />
         ) : tab === "screen" && vm.pc ? (
           <Screen vm={vm} key={String(vm.id)} />
+        ) : tab === "network" ? (
+          <Network vm={vm} key={String(vm.id)} />
         ) : tab === "snapshots" ? (
           <Snapshots vm={vm} />
         ) : tab === "backups" ? (
@@ -103,6 +107,11 @@ function Head({ vm }: { vm: VmRow }) {
             <Text>{problem}</Text>
           </div>
         )}
+        {vm.notes.map(note => (
+          <div key={note} className="small">
+            <Glyph tone="warn" /> <Text>{note}</Text>
+          </div>
+        ))}
       </div>
       <div className="acts">
         <EditMetadata kind="vm" object={vm} />

@@ -1,4 +1,4 @@
-import { lazy, Suspense, useMemo, useState } from "react";
+import { lazy, type ReactNode, Suspense, useMemo, useState } from "react";
 import { Link, useNavigate } from "react-router";
 import { Button } from "../actions/ActionButton.tsx";
 import { BulkActionButton, BulkProgress, BulkPromptButton } from "../actions/BulkActionButton.tsx";
@@ -24,7 +24,7 @@ import { now, useLive, useTitle, useVms } from "../live/index.ts";
 import { optionsOf } from "../ui/Form.tsx";
 import { bytes, duration, moment, percent } from "../ui/format.ts";
 import { Empty } from "../ui/Notice.tsx";
-import { State } from "../ui/State.tsx";
+import { CpuLoad, State } from "../ui/State.tsx";
 import { type Column, type Filter, Table } from "../ui/Table.tsx";
 import { Text } from "../ui/Text.tsx";
 import { LABELS_COLUMN } from "./parts/Metadata.tsx";
@@ -99,7 +99,7 @@ function columnsOf(figures: ReadonlyMap<bigint, Figures>): Column<Vm>[] {
     head: string,
     width: string,
     used: (now: Figures) => number,
-    show: (used: number) => string,
+    show: (used: number) => ReactNode,
     size: (vm: Vm) => string,
   ): Column<Vm> => {
     const value = (vm: Vm) => {
@@ -122,7 +122,7 @@ function columnsOf(figures: ReadonlyMap<bigint, Figures>): Column<Vm>[] {
       "CPU",
       "64px",
       each => each.cpuPermille,
-      percent,
+      used => <CpuLoad permille={used}>{percent(used)}</CpuLoad>,
       vm => String(vm.vcpus),
     ),
     usage(

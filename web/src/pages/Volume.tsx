@@ -7,7 +7,7 @@ import { client } from "../api/client.ts";
 import { type VolumeIo, VolumeService } from "../api/gen/pool/v1/pool_pb.ts";
 import type { Replica, Volume as VolumeRow } from "../api/model.ts";
 import { useQuery } from "../api/useQuery.ts";
-import { hostPath, replicaTone, volumeTone } from "../display.ts";
+import { hostPath, replicaState, replicaTone, volumeTone } from "../display.ts";
 import { useIsReady, useTitle, useVolume } from "../live/index.ts";
 import { bytes, count, duration, moment, percent, rate } from "../ui/format.ts";
 import { Loading } from "../ui/Notice.tsx";
@@ -133,13 +133,15 @@ function Explanation({ volume }: { volume: VolumeRow }) {
             </h3>
           ))}
           <dl>
-            <div>
-              <dt>Next step</dt>
-              <dd>
-                {why.next ? <Text>{why.next}</Text> : "None."}
-                {why.nextMs > 0n && <span className="soft"> ({moment(why.nextMs)})</span>}
-              </dd>
-            </div>
+            {why.next && (
+              <div>
+                <dt>Next step</dt>
+                <dd>
+                  <Text>{why.next}</Text>
+                  {why.nextMs > 0n && <span className="soft"> ({moment(why.nextMs)})</span>}
+                </dd>
+              </div>
+            )}
             <div>
               <dt>Action</dt>
               <dd>
@@ -165,7 +167,7 @@ function ReplicaRow({ replica }: { replica: Replica }) {
     <>
       <div className="row">
         <span>
-          <State tone={replicaTone(replica.state)}>{replica.state}</State>{" "}
+          <State tone={replicaTone(replica.state)}>{replicaState(replica.state)}</State> on{" "}
           <Link to={hostPath(replica.host)}>
             <Text>{replica.disk || replica.host}</Text>
           </Link>

@@ -1,11 +1,12 @@
 import type { ReactNode } from "react";
 
-/** Severity of a state: healthy, intentionally off, in progress, degraded, or down. */
-export type Tone = "ok" | "off" | "move" | "warn" | "bad";
+/** Severity of a state: healthy, intentionally off, paused, in progress, degraded, or down. */
+export type Tone = "ok" | "off" | "pause" | "move" | "warn" | "bad";
 
 const SHAPES: Record<Tone, ReactNode> = {
-  ok: <circle cx="8" cy="8" r="4" fill="var(--soft)" />,
-  off: <circle cx="8" cy="8" r="3.5" fill="none" stroke="var(--soft)" strokeWidth="1.5" />,
+  ok: <circle cx="8" cy="8" r="5" fill="var(--ok)" />,
+  off: <rect x="4" y="4" width="8" height="8" fill="var(--edge)" />,
+  pause: <path d="M5.5 3v10m5-10v10" stroke="var(--soft)" strokeWidth="2.5" />,
   move: <path d="M1 8h11M8.5 3.5 13 8l-4.5 4.5" fill="none" stroke="var(--move)" strokeWidth="2.2" />,
   warn: (
     <>
@@ -50,3 +51,10 @@ export function Bar({ permille, moves, label }: { permille: number; moves?: bool
     </div>
   );
 }
+
+const BUSY_PERMILLE = 800;
+
+/** Highlights its text and bar if the CPU load is high. */
+export const CpuLoad = ({ permille, children }: { permille: number; children: ReactNode }) => (
+  <div className={permille >= BUSY_PERMILLE ? "busy" : undefined}>{children}</div>
+);

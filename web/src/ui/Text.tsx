@@ -19,3 +19,13 @@ export function Text({ children }: { children: string }) {
     </bdi>
   );
 }
+
+/** Shows each distinct text on a line of its own, or `empty` if there is none. */
+export function Lines({ lines, empty }: { lines: readonly string[]; empty?: string }) {
+  if (lines.length === 0) return <span className="soft">{empty}</span>;
+  return [...new Set(lines)].map(line => (
+    <div key={line}>
+      <Text>{line}</Text>
+    </div>
+  ));
+}

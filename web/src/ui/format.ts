@@ -76,6 +76,13 @@ export function list(names: readonly string[], most = 6): string {
 /** Splits a list that is separated with spaces or commas. */
 export const words = (text: string): string[] => text.split(/[\s,]+/).filter(Boolean);
 
+/** Splits a list with one item per line. */
+export const lines = (text: string): string[] =>
+  text
+    .split("\n")
+    .map(line => line.trim())
+    .filter(Boolean);
+
 export const capitalized = (text: string): string => text.charAt(0).toUpperCase() + text.slice(1);
 
 const BINARY: Record<string, number> = { "": 1024 ** 3, m: 1024 ** 2, g: 1024 ** 3, t: 1024 ** 4 };

@@ -3,6 +3,7 @@ import { readFileSync } from "node:fs";
 import { createServer } from "node:http";
 import { expect, test } from "vitest";
 import { fetchIso } from "../../src/actions/template/image.ts";
+import { modelOf, setDiskModel } from "../../src/actions/vm/devices.ts";
 import { FIRST, install } from "../../src/actions/vm/install.ts";
 import { ejectCd, insertCd, startWithScreen } from "../../src/actions/vm/pc.ts";
 import * as Settings from "../../src/actions/vm/settings.ts";
@@ -30,6 +31,9 @@ export function q35(): void {
     await press(startWithScreen, desk);
     expect((await vmIn("desk", "running")).pc).toMatchObject({ boot: ["cdrom", "disk"], diskModel: "sata" });
     await press(Vm.forceOff, desk);
+    const [part = ""] = (await vmIn("desk", "stopped")).disks;
+    await answer(setDiskModel, async () => ({ vm: await until(desk), part }), "virtio");
+    await until(() => modelOf(desk()?.pc, part) === "virtio");
     await press(other(Vm.remove), desk);
     await until(() => !desk());
   });

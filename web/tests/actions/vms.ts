@@ -3,7 +3,11 @@ import { expect, test } from "vitest";
 import { balance } from "../../src/actions/admin/pool.ts";
 import * as Migration from "../../src/actions/migration/migration.ts";
 import { cancelTask } from "../../src/actions/monitoring/task.ts";
+import * as Firewall from "../../src/actions/network/firewall.ts";
+import * as Forward from "../../src/actions/network/forward.ts";
 import * as Network from "../../src/actions/network/network.ts";
+import * as Nic from "../../src/actions/network/nic.ts";
+import { PRIVATE_DEFAULTS } from "../../src/actions/network/private.ts";
 import * as Cluster from "../../src/actions/placement/cluster.ts";
 import * as Group from "../../src/actions/placement/group.ts";
 import * as Template from "../../src/actions/template/template.ts";
@@ -17,6 +21,7 @@ import * as Snapshot from "../../src/actions/vm/snapshot.ts";
 import * as Vm from "../../src/actions/vm/vm.ts";
 import * as Volume from "../../src/actions/volume/volume.ts";
 import { client } from "../../src/api/client.ts";
+import { FirewallService } from "../../src/api/gen/pool/v1/firewall_pb.ts";
 import { NetworkService } from "../../src/api/gen/pool/v1/network_pb.ts";
 import {
   ClusterService,
@@ -60,7 +65,7 @@ const kept = (name: string) => async () => {
 /** Needs the volumes and the template of `storage`, and leaves no VM. */
 export function vms(): void {
   test("a network is created and changed", async () => {
-    const blank = { bridge: "", uplink: "", vlan: "", gateway: "", dns: "" };
+    const blank = { ...PRIVATE_DEFAULTS, bridge: "", uplink: "", vlan: "", gateway: "", dns: "" };
     const addresses = { range: "10.77.0.10-10.77.0.99", excluded: "10.77.0.10", ipv6: "lan" };
     await counted(Network.create)(
       { ...blank, ...addresses, name: "lan", kind: "nat", subnet: "10.77.0.0/24", open: "10.99.0.254" },
@@ -87,6 +92,27 @@ export function vms(): void {
     await expect(damaged).rejects.toThrow(/manifest|checksum/);
     expect((await importAppliance(found, choices, "admin", ignore, NO_SIGNAL)).problems).toEqual([]);
     expect((await until(vm("legacy"))).nics).toMatchObject([{ network: "inner", mac: "00:50:56:00:00:01" }]);
+  });
+
+  test("a VM gets NIC options, a forward and a rule set", async () => {
+    await counted(Nic.set)("legacy", "inner", { ip: "10.77.0.200", rate: "1 MiB/s" }, meta());
+    await counted(Forward.add)(
+      { network: "inner", vm: "legacy", protocol: "tcp", ports: "8080", guestPort: "80" },
+      meta(),
+    );
+    const options = { fixedIp: true, rateBytesPerS: 1n << 20n, forwards: ["tcp/8080:80"] };
+    expect((await shown("legacy")()).spec?.nics).toMatchObject([{ options }]);
+    const forward = await until(async () => (await network())?.forwards[0]);
+    await press(Forward.remove, () => ({ network: "inner", forward }));
+    expect((await network())?.forwards).toEqual([]);
+
+    const ruleSet = () => client(FirewallService).show({ ref: "ssh" });
+    await counted(Firewall.create)({ ...Firewall.draftOf(), name: "ssh", inbound: "tcp/22" }, meta());
+    await counted(Firewall.set)("ssh", { outbound: "udp/53" }, meta());
+    await counted(Firewall.attach)("legacy", "ssh", meta());
+    expect(await ruleSet()).toMatchObject({ inbound: ["tcp/22"], outbound: ["udp/53"], vms: ["legacy"] });
+    await Firewall.attach("legacy", "", meta());
+    await press(Firewall.remove, ruleSet);
     await press(Vm.remove, vm("legacy"));
   });
 
@@ -107,6 +133,7 @@ export function vms(): void {
     await press(Vm.pause, vm("web"));
     await press(Vm.resume, vm("web"));
     await press(Vm.reboot, vm("web"));
+    await press(Vm.reset, vm("web"));
     const login = { kind: "password", user: "ann", text: "correct horse" } as const;
     const running = await vmIn("web", "running");
     // Refused until the guest's agent answers.
@@ -118,7 +145,10 @@ export function vms(): void {
       vm: await until(vm("web")),
       part: { volume: "early", size: "" },
     }));
-    await answer(Devices.addNic, vm("web"), "inner");
+    await press(Devices.addNic, async () => ({
+      vm: await until(vm("web")),
+      part: { network: "inner", mac: "" },
+    }));
     const web = await until(shown("web"));
     await press(Devices.removeDisk, () => ({ vm: web, part: "early" }));
     await press(Devices.removeNic, () => web.spec?.nics[0] && { vm: web, part: web.spec.nics[0] });
@@ -158,7 +188,14 @@ export function vms(): void {
   });
 
   test("a snapshot of a VM is taken, cloned, reverted to and deleted", async () => {
-    await finished(await counted(Snapshot.take)(await vmIn("web", "running"), "before", false, meta()));
+    await finished(
+      await counted(Snapshot.take)(
+        await vmIn("web", "running"),
+        { name: "before", description: "Clean" },
+        meta(),
+      ),
+    );
+    expect((await kept("before")())?.snapshot.description).toBe("Clean");
     await answer(Snapshot.clone, kept("before"), "thin");
     await answer(other(Snapshot.clone), kept("before"), "full");
     await press(Vm.stop, vm("web"));

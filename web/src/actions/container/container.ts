@@ -7,16 +7,18 @@ import { VmService } from "../../api/gen/pool/v1/pool_pb.ts";
 import { TemplateService } from "../../api/gen/pool/v1/template_pb.ts";
 import type { Vm } from "../../api/model.ts";
 import { after, completed } from "../../api/task.ts";
-import { duration, parseBytes } from "../../ui/format.ts";
+import { duration, parseBytes, words } from "../../ui/format.ts";
 import { option } from "../../ui/shell.ts";
 import { type Action, type ActionResult, type Meta, step } from "../action.ts";
 import { metadataOf } from "../metadata/metadata.ts";
+import { forwardOfPublished } from "../network/forward.ts";
 import { basicFlagsOf, type NewVm, specOf as vmSpecOf } from "../vm/create.ts";
 import { type Draft, draftOf, flagsOf, specOf } from "./settings.ts";
 import { imageOf, obtain, pullFlagsOf, type Source, type Transfer, wordOf } from "./source.ts";
 
 export interface NewContainer {
-  vm: NewVm & { machine: string };
+  /** `ports` lists the published ports, such as `8080:80 53/udp`. */
+  vm: NewVm & { machine: string; ports: string };
   source: Source;
   draft: Draft;
 }
@@ -29,11 +31,15 @@ export async function run(
 ): Promise<ActionResult> {
   const template = await obtain(source, step(meta, "image"), transfer);
   transfer.tell("starting", 0, 0);
+  const forwards = words(vm.ports).map(forwardOfPublished);
+  const nics = vm.nics.map((nic, at) =>
+    at === 0 && forwards.length > 0 ? { ...nic, options: { forwards } } : nic,
+  );
   const task = await client(TemplateService).createVm({
     meta,
     name: vm.name,
     template,
-    spec: { ...vmSpecOf(vm), ...(vm.machine && { machine: vm.machine }), container: specOf(draft) },
+    spec: { ...vmSpecOf(vm), nics, ...(vm.machine && { machine: vm.machine }), container: specOf(draft) },
     diskSizeBytes: parseBytes(vm.disk),
     metadata: metadataOf(vm),
   });
@@ -47,6 +53,7 @@ export async function run(
 export const runCommandOf = ({ vm, source, draft }: NewContainer): string[] => [
   ...["container", "run", vm.name || "NAME", wordOf(source) || "IMAGE", ...pullFlagsOf(source)],
   ...basicFlagsOf(vm),
+  ...words(vm.ports).flatMap(port => ["-p", port]),
   ...option("--machine", vm.machine),
   ...flagsOf(draft),
 ];
@@ -82,6 +89,13 @@ export const updateCommandOf = ({ vm, before, source, draft }: Update): string[]
   ...flagsOf(draft, draftOf(before)),
 ];
 
+/** The exit codes of a command that can't be started, as in Docker. */
+const START_FAILURES = [125, 126, 127];
+
+/** Returns whether a container is off although nobody stopped it. */
+const hasFailed = ({ host, state, container }: Vm): boolean =>
+  !host && (state === "failed" || (!!container?.problem && START_FAILURES.includes(container.exitCode ?? 0)));
+
 export const undo: Action<Vm> = {
   name: "Undo update",
   call: "ContainerService/Update",
@@ -91,12 +105,16 @@ export const undo: Action<Vm> = {
   confirm: vm => ({
     title: `Undo the last update of ${vm.name}?`,
     effects: [
-      "The container returns to its previous root disk and settings, and restarts if it is running.",
+      "The container returns to its previous root disk and settings, and restarts if it is running or has failed.",
       "Volumes keep their current data.",
     ],
   }),
-  run: async (vm, meta) => ({
-    task: (await client(ContainerService).update({ meta, vm: vm.name, undo: true })).id,
-  }),
+  run: async (vm, meta) => {
+    const task = await client(ContainerService).update({ meta, vm: vm.name, undo: true });
+    if (!hasFailed(vm)) return { task: task.id };
+    await completed(task);
+    const started = client(VmService).start({ meta: step(meta, "start"), vm: vm.name });
+    return { task: (await started.catch(after(`the update of ${vm.name} is undone`))).id };
+  },
   command: vm => ["container", "update", vm.name, "--undo"],
 };

@@ -13,6 +13,7 @@ const SPEC = create(ContainerSpecSchema, {
     health: { command: ["check", "-q"], retries: 9 },
   },
   restart: "no",
+  secrets: ["key:tls.key"],
   mounts: [{ volume: "data", path: "/data", readOnly: true }],
   files: [{ path: "/etc/a", mode: 0o600 }],
   memoryReservationBytes: 1234n << 20n,
@@ -26,6 +27,11 @@ test("an update keeps the settings that were not edited, including hidden ones",
   expect(process?.env).toEqual({ KEY: "line 1\nline 2", NEW: "1" });
   expect(process?.health).toMatchObject({ command: ["/bin/sh", "-c", "true"], retries: 9 });
   expect(process?.command).toBeUndefined();
+});
+
+test("a secret keeps its file name when another is added", () => {
+  const before = draftOf(SPEC);
+  expect(specOf({ ...before, secrets: `${before.secrets} db` }, SPEC).secrets).toEqual(["key:tls.key", "db"]);
 });
 
 test("a command is split as a shell splits it", () => {

@@ -67,7 +67,7 @@ export function fieldErrorsOf(draft: Draft): Partial<Record<keyof Draft, string>
 
 /** Applies the edited fields to a container's settings, and keeps all that the form does not show. */
 export function specOf(draft: Draft, before: ContainerSpec = NONE): ContainerSpec {
-  const { command, entrypoint, health, reservation } = changesOf(draftOf(before), draft);
+  const { command, entrypoint, health, reservation, secrets } = changesOf(draftOf(before), draft);
   const { process } = before;
   const listed = (words: string[] = []) => (words.length > 0 ? { words } : undefined);
   const { intervalMs, timeoutMs, startPeriodMs, retries } =
@@ -90,7 +90,7 @@ export function specOf(draft: Draft, before: ContainerSpec = NONE): ContainerSpe
     },
     restart: draft.restart,
     mounts: draft.mounts.map(({ size, ...mount }) => ({ ...mount, sizeBytes: parseBytes(size) })),
-    secrets: words(draft.secrets),
+    secrets: secrets === undefined ? before.secrets : words(secrets),
     files: before.files,
     memoryReservationBytes:
       reservation === undefined ? before.memoryReservationBytes : parseBytes(reservation),

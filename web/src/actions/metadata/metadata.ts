@@ -1,6 +1,6 @@
 import { client } from "../../api/client.ts";
 import { MetadataService } from "../../api/gen/pool/v1/metadata_pb.ts";
-import { isKey, type Labels, pairsError, pairsOf, parsePairs } from "../../labels/selector.ts";
+import { isKey, type Labels, pairsError, pairsOf, parsePairs, tagsOf } from "../../labels/selector.ts";
 import { words } from "../../ui/format.ts";
 import { option } from "../../ui/shell.ts";
 import type { ActionResult, BulkPrompt, Meta } from "../action.ts";
@@ -25,7 +25,7 @@ export interface MetadataDraft {
 export const NO_METADATA: MetadataDraft = { labels: "", description: "", isProtected: false };
 
 export const draftOf = (object: Labelled): MetadataDraft => ({
-  labels: pairsOf(object.labels).join(" "),
+  labels: tagsOf(object.labels).join(" "),
   description: object.description,
   isProtected: object.protected,
 });
@@ -35,7 +35,7 @@ export const whyProtected = (object: Labelled): string =>
 
 /** Returns the flags that give a new object its metadata. */
 export const metadataFlagsOf = ({ labels, description, isProtected }: MetadataDraft): string[] => [
-  ...words(labels).flatMap(pair => ["--label", pair]),
+  ...pairsOf(parsePairs(labels)).flatMap(pair => ["--label", pair]),
   ...option("--description", description),
   ...(isProtected ? ["--protect"] : []),
 ];
@@ -97,7 +97,8 @@ const labelling = (kind: Kind): BulkPrompt<Labelled> => ({
   role: "operator",
   disabledReason: () => "",
   label: "Labels",
-  effect: "“env=prod” sets a label, and “env-” removes it. Separate with spaces. Other labels are kept.",
+  effect:
+    "“env=prod” or “legacy” sets a label, and “env-” removes it. Separate with spaces. Other labels are kept.",
   fieldError: text => (words(text).length > 0 ? pairsError(additions(text)) : "Enter a label"),
   run: async ({ name }, text, meta) => {
     const removeLabels = words(text)
@@ -111,7 +112,13 @@ const labelling = (kind: Kind): BulkPrompt<Labelled> => ({
     });
     return {};
   },
-  command: ({ name }, text) => [kind, "label", name, ...words(text)],
+  command: ({ name }, text) => [
+    kind,
+    "label",
+    name,
+    ...pairsOf(parsePairs(additions(text))),
+    ...words(text).filter(isRemoval),
+  ],
 });
 
 export const labelVms = labelling("vm");

@@ -2,6 +2,7 @@ import { useState } from "react";
 import { client } from "../../api/client.ts";
 import { type MigrationPlan, MigrationService, VmService } from "../../api/gen/pool/v1/pool_pb.ts";
 import { useQuery } from "../../api/useQuery.ts";
+import { reasonsOf } from "../../display.ts";
 import { Command } from "../../ui/Command.tsx";
 import { Dialog } from "../../ui/Dialog.tsx";
 import { Select } from "../../ui/Form.tsx";
@@ -77,7 +78,7 @@ export function MigrateDialog({ vm, target, onClose }: Properties) {
                     </b>{" "}
                     <span className="soft">
                       <Text>
-                        {host.fits ? (host.host === best ? "recommended" : "fits") : host.reasons.join("; ")}
+                        {host.fits ? (host.host === best ? "recommended" : "fits") : reasonsOf(host)}
                       </Text>
                     </span>
                   </span>

@@ -6,6 +6,13 @@ import { list, words } from "../../ui/format.ts";
 import { option } from "../../ui/shell.ts";
 import type { Action, ActionResult, Meta } from "../action.ts";
 import { enterWhole, isWhole } from "../range.ts";
+import {
+  type PrivateDraft,
+  privateDraftOf,
+  privateErrorsOf,
+  privateFlagsOf,
+  privateRequestOf,
+} from "./private.ts";
 
 export const remove: Action<Network> = {
   name: "Delete",
@@ -25,10 +32,10 @@ export const remove: Action<Network> = {
   command: network => ["net", "delete", network.name],
 };
 
-export type Kind = "nat" | "bridge" | "vlan";
+export type Kind = "private" | "nat" | "bridge" | "vlan";
 
 /** Form values for a new network. */
-export interface NewNetwork extends Pick<Draft, "range" | "excluded" | "ipv6"> {
+export interface NewNetwork extends PrivateDraft, Pick<Draft, "range" | "excluded" | "ipv6"> {
   name: string;
   kind: Kind;
   bridge: string;
@@ -41,6 +48,9 @@ export interface NewNetwork extends Pick<Draft, "range" | "excluded" | "ipv6"> {
   open: string;
 }
 
+/** Whether a network of this kind is part of a LAN. */
+export const hasLink = (kind: string): boolean => kind === "bridge" || kind === "vlan";
+
 const isSet = (network: NewNetwork, kind: Kind): boolean => network.kind === kind;
 
 const openOf = (network: NewNetwork): string[] => (isSet(network, "nat") ? words(network.open) : []);
@@ -50,6 +60,7 @@ const visible = (network: NewNetwork): NewNetwork => ({
   ...network,
   ...(!network.subnet && { gateway: "", dns: "", range: "", excluded: "" }),
   ...(network.kind === "nat" && { ipv6: "lan" }),
+  ...(network.kind === "private" && { gateway: "", dns: network.dns, ipv6: "" }),
 });
 
 export async function create(draft: NewNetwork, meta: Meta): Promise<ActionResult> {
@@ -69,6 +80,7 @@ export async function create(draft: NewNetwork, meta: Meta): Promise<ActionResul
     range,
     excluded: words(network.excluded),
     ipv6,
+    ...(isSet(network, "private") && privateRequestOf(network)),
   });
   return {};
 }
@@ -76,11 +88,12 @@ export async function create(draft: NewNetwork, meta: Meta): Promise<ActionResul
 export function commandOf(draft: NewNetwork): string[] {
   const network = visible(draft);
   const link = {
+    private: ["--private", ...words(network.subnet), ...privateFlagsOf(network)],
     nat: ["--nat", network.subnet || "SUBNET"],
     bridge: ["--bridge", network.bridge || "BRIDGE"],
     vlan: ["--vlan", network.vlan || "ID", "--uplink", network.uplink || "INTERFACE"],
   }[network.kind];
-  const isOwn = network.kind !== "nat" && network.subnet;
+  const isOwn = hasLink(network.kind) && network.subnet;
   return [
     "net",
     "create",
@@ -97,7 +110,7 @@ export function commandOf(draft: NewNetwork): string[] {
 }
 
 /** Form values for editing a network. An empty string clears a setting. */
-export interface Draft {
+export interface Draft extends PrivateDraft {
   name: string;
   /** A `Kind`. Fields that belong to other kinds are empty. */
   kind: string;
@@ -120,6 +133,7 @@ export interface Draft {
 export const ALL_OPEN = "all";
 
 export const draftOf = (network: Network): Draft => ({
+  ...privateDraftOf(network),
   name: network.name,
   kind: network.kind,
   bridge: network.bridge,
@@ -135,11 +149,9 @@ export const draftOf = (network: Network): Draft => ({
 });
 
 /** Returns validation errors by field. The server validates the other fields. */
-export function fieldErrorsOf(
-  _: Partial<Draft>,
-  { name, kind, bridge, uplink, vlan }: Draft,
-): Partial<Draft> {
-  const fieldErrors: Partial<Draft> = {};
+export function fieldErrorsOf(_: Partial<Draft>, draft: Draft): Partial<Draft> {
+  const { name, kind, bridge, uplink, vlan } = draft;
+  const fieldErrors: Partial<Draft> = kind === "private" ? privateErrorsOf(draft) : {};
   if (!name) fieldErrors.name = "Enter a name";
   if (kind === "bridge" && !bridge)
     fieldErrors.bridge = "Enter a bridge that exists on every host, such as br0";
@@ -150,11 +162,14 @@ export function fieldErrorsOf(
   return fieldErrors;
 }
 
+type Common = Omit<Draft, "kind" | keyof PrivateDraft>;
+
 /** Returns the changed fields that apply to the network's kind. The server infers the kind from them. */
-function differences(network: Network, changes: Partial<Draft>): Partial<Omit<Draft, "kind">> {
+function differences(network: Network, changes: Partial<Draft>): Partial<Common> {
   const { kind = network.kind, bridge, uplink, vlan, open, ...others } = changes;
+  const applies = (key: string) => kind !== "private" || key !== "ipv6";
   return {
-    ...others,
+    ...Object.fromEntries(Object.entries(others).filter(([key]) => key in OPTIONS && applies(key))),
     ...(kind === "nat" && open !== undefined && { open }),
     ...(kind === "bridge" && bridge !== undefined && { bridge }),
     ...(kind === "vlan" && uplink !== undefined && { uplink }),
@@ -162,12 +177,21 @@ function differences(network: Network, changes: Partial<Draft>): Partial<Omit<Dr
   };
 }
 
+/** Returns a private network's values after and before the changes, or nothing for another kind. */
+function privateDrafts(network: Network, changes: Partial<Draft>): [Draft, Draft] | undefined {
+  const before = draftOf(network);
+  const after = { ...before, ...changes };
+  return after.kind === "private" ? [after, before] : undefined;
+}
+
 export async function set(network: Network, changes: Partial<Draft>, meta: Meta): Promise<ActionResult> {
   const { dns, excluded, open, vlan, ...rest } = differences(network, changes);
+  const drafts = privateDrafts(network, changes);
   await client(NetworkService).set({
     meta,
     network: network.name,
     ...rest,
+    ...(drafts && privateRequestOf(...drafts)),
     ...(vlan !== undefined && { vlan: Number(vlan) }),
     ...(dns !== undefined && { dns: { servers: words(dns) } }),
     ...(open !== undefined && { open: { ranges: words(open) } }),
@@ -176,7 +200,7 @@ export async function set(network: Network, changes: Partial<Draft>, meta: Meta)
   return {};
 }
 
-const OPTIONS: Record<keyof Omit<Draft, "kind">, string> = {
+const OPTIONS: Record<keyof Common, string> = {
   name: "--name",
   bridge: "--bridge",
   uplink: "--uplink",
@@ -194,5 +218,11 @@ export function setCommandOf(network: Network, changes: Partial<Draft>): string[
   const sent = differences(network, changes);
   const keys = Object.keys(sent) as (keyof typeof sent)[];
   const values = (key: keyof typeof sent) => words(sent[key] || "none").flatMap(word => [OPTIONS[key], word]);
-  return ["net", "set", network.name, ...keys.flatMap(values)];
+  const drafts = privateDrafts(network, changes);
+  return [
+    ...["net", "set", network.name],
+    ...(changes.kind === "private" ? ["--private"] : []),
+    ...keys.flatMap(values),
+    ...(drafts ? privateFlagsOf(...drafts) : []),
+  ];
 }

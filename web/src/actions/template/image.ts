@@ -1,5 +1,5 @@
 import { client } from "../../api/client.ts";
-import { TEMPLATE_MEMORY_DEFAULT, TEMPLATE_VCPUS_DEFAULT } from "../../api/gen/limits.ts";
+import { NAME_BYTES_MAX, TEMPLATE_MEMORY_DEFAULT, TEMPLATE_VCPUS_DEFAULT } from "../../api/gen/limits.ts";
 import { ImageService } from "../../api/gen/pool/v1/pool_pb.ts";
 import { type FetchTemplatePart, TemplateService } from "../../api/gen/pool/v1/template_pb.ts";
 import { type ImportUploadPart, UploadService } from "../../api/gen/pool/v1/upload_pb.ts";
@@ -27,6 +27,19 @@ export interface ImportTarget {
   /** Login user of the template's VMs; empty if unknown. */
   user: string;
   options?: ImportOptions;
+}
+
+/** Derives an object name from a file name or URL. */
+export function nameOfFile(path: string): string {
+  const file = path
+    .replace(/[?#].*/, "")
+    .replace(/.*\//, "")
+    .toLowerCase();
+  const stem = file.replace(/(\.(iso|img|raw|qcow2|vmdk|vhdx?|vdi|gz|xz|zst|bz2))+$/, "");
+  return stem
+    .replace(/[^a-z\d]+/g, "-")
+    .slice(0, NAME_BYTES_MAX)
+    .replace(/^-|-$/g, "");
 }
 
 /** Default VM size of a template, the same as in `poolctl`. */

@@ -1,6 +1,7 @@
 import { client } from "../../api/client.ts";
 import { MigrationService } from "../../api/gen/pool/v1/pool_pb.ts";
 import type { Vm } from "../../api/model.ts";
+import { whyImporting } from "../../display.ts";
 import type { BulkPrompt } from "../action.ts";
 import { backUp } from "../backup/repository.ts";
 import { migrate } from "../migration/migration.ts";
@@ -31,15 +32,15 @@ export const snapshotAll: BulkPrompt<Vm> = {
   label: "Snapshot name",
   effect: "Each VM gets its own snapshot of all its disks, without memory.",
   first: nameNow,
-  run: (vm, name, meta) => take(vm, name, false, meta),
-  command: (vm, name) => commandOf(vm, name, false),
+  run: (vm, name, meta) => take(vm, { name }, meta),
+  command: (vm, name) => commandOf(vm, { name }),
 };
 
 export const backUpAll: BulkPrompt<Vm> = {
   name: "Back up",
   call: backUp.call,
   role: backUp.role,
-  disabledReason: needsDisks,
+  disabledReason: vm => whyImporting(vm) || needsDisks(vm),
   label: "Target",
   effect: "The backups are queued while the VMs keep running.",
   run: (vm, target, meta) => backUp.run({ source: `vm/${vm.name}`, target }, meta),

@@ -5,13 +5,13 @@ import type { VmSpecSchema } from "../../api/gen/pool/v1/pool_pb.ts";
 import { type FetchTemplatePart, TemplateService } from "../../api/gen/pool/v1/template_pb.ts";
 import type { Task } from "../../api/model.ts";
 import { pairsError } from "../../labels/selector.ts";
-import { bytes, parseBytes } from "../../ui/format.ts";
+import { bytes, lines, parseBytes } from "../../ui/format.ts";
 import { option } from "../../ui/shell.ts";
 import type { Meta } from "../action.ts";
 import { type MetadataDraft, metadataFlagsOf, metadataOf, NO_METADATA } from "../metadata/metadata.ts";
 import { enterWhole, isWhole } from "../range.ts";
 import { type BootDraft, bootFlagsOf, bootOf, NO_BOOT } from "./boot.ts";
-import { diskErrorOf, diskWordOf, type NewDisk, newDiskBytesOf } from "./devices.ts";
+import { diskErrorOf, diskWordOf, type NewDisk, newDiskBytesOf, nicWordOf } from "./devices.ts";
 import { mib } from "./settings.ts";
 
 /** The NICs of a new VM, and its disks after the first. */
@@ -74,11 +74,7 @@ export const EMPTY: NewVm = {
 const KEY =
   /^(ssh-(ed25519|rsa|dss)|ecdsa-sha2-nistp\d+|sk-(ssh-ed25519|ecdsa-sha2-nistp256)@openssh\.com) [A-Za-z0-9+/=]{40,}( .*)?$/;
 
-export const keysOf = (text: string): string[] =>
-  text
-    .split("\n")
-    .map(line => line.trim())
-    .filter(Boolean);
+export const keysOf = lines;
 
 const encoded = (text: string) => new TextEncoder().encode(text.trim() && text);
 
@@ -167,7 +163,7 @@ export function basicFlagsOf(vm: NewVm): string[] {
     ...size("--memory", vm.memory),
     ...size("--disk-size", vm.disk),
     ...vm.disks.flatMap(disk => ["--disk", diskWordOf(disk)]),
-    ...vm.nics.flatMap(({ network, mac }) => ["--net", mac ? `${network},mac=${mac}` : network]),
+    ...vm.nics.flatMap(nic => ["--net", nicWordOf(nic)]),
     ...metadataFlagsOf(vm),
   ];
 }

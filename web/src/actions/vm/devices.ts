@@ -1,8 +1,10 @@
 import type { MessageInitShape } from "@bufbuild/protobuf";
 import { client } from "../../api/client.ts";
 import type { Nic } from "../../api/gen/pool/v1/network_pb.ts";
+import type { PcSpec } from "../../api/gen/pool/v1/pc_pb.ts";
 import { VmService, type VmSpecSchema } from "../../api/gen/pool/v1/pool_pb.ts";
 import type { Vm } from "../../api/model.ts";
+import { isOff, whyImporting } from "../../display.ts";
 import { parseBytes } from "../../ui/format.ts";
 import type { Action, ActionResult, Meta, Prompt } from "../action.ts";
 import { mib } from "./settings.ts";
@@ -20,7 +22,6 @@ const common = {
   call: "VmService/Set",
   role: "operator",
   disabledReason: () => "",
-  first: () => "",
 } as const;
 
 const set = async (vm: Vm, change: Change, meta: Meta): Promise<ActionResult> => {
@@ -28,14 +29,15 @@ const set = async (vm: Vm, change: Change, meta: Meta): Promise<ActionResult> =>
   return {};
 };
 
+export const modelOf = (pc: PcSpec | undefined, disk: string): string =>
+  pc?.diskModels[disk] ?? pc?.diskModel ?? "";
+
 /** Whether the VM currently supports hot-plug. */
 export function hasHotPlug(vm: Vm, disk?: string): boolean {
   // Of a q35 VM's disks, only those of the virtio model support hot-plug.
-  const isFixed = disk !== undefined && vm.pc && (vm.pc.diskModels[disk] ?? vm.pc.diskModel) !== "virtio";
+  const isFixed = disk !== undefined && vm.pc && modelOf(vm.pc, disk) !== "virtio";
   return !isFixed && vm.spec?.bus === "pci" && !vm.pending.includes("bus");
 }
-
-const isOff = (vm: Vm): boolean => vm.state === "stopped" || vm.state === "failed";
 
 export const whenAdded = (vm: Vm, disk?: string): string => {
   if (isOff(vm)) return "";
@@ -74,6 +76,7 @@ export const diskWordOf = ({ volume, size }: NewDisk): string => volume || mib(p
 export const addDisk: Action<Part<NewDisk>> = {
   ...common,
   name: "Add disk",
+  disabledReason: ({ vm }) => whyImporting(vm),
   run: ({ vm, part }, meta) =>
     set(
       vm,
@@ -83,15 +86,29 @@ export const addDisk: Action<Part<NewDisk>> = {
   command: ({ vm, part }) => ["vm", "set", vm.name, "--add-disk", diskWordOf(part)],
 };
 
-export const addNic: Prompt<Vm> = {
+export const setDiskModel: Prompt<Part<string>> = {
+  ...common,
+  name: "Set model",
+  disabledReason: ({ vm }) => whyImporting(vm),
+  title: ({ part }) => `Set the model of ${part}`,
+  label: "Model",
+  effect: "The change takes effect at the next boot. The guest needs a driver for the model.",
+  first: ({ vm, part }) => modelOf(vm.spec?.pc, part),
+  run: ({ vm, part }, model, meta) => set(vm, { spec: { pc: { diskModels: { [part]: model } } } }, meta),
+  command: ({ vm, part }, model) => ["vm", "set", vm.name, "--disk-model", `${part}=${model}`],
+};
+
+/** A NIC to add. If `mac` is empty, the pool chooses it. */
+export type NewNic = Pick<Nic, "network" | "mac">;
+
+/** The value of `--net` and `--add-net`. */
+export const nicWordOf = ({ network, mac }: NewNic): string => (mac ? `${network},mac=${mac}` : network);
+
+export const addNic: Action<Part<NewNic>> = {
   ...common,
   name: "Add NIC",
-  title: vm => `Add a NIC to ${vm.name}`,
-  label: "Network",
-  effect: vm => `Addresses are assigned automatically.${whenAdded(vm)}`,
-  nothing: "The pool has no network: create one first",
-  run: (vm, network, meta) => set(vm, { spec: { nics: [{ network }] } }, meta),
-  command: (vm, network) => ["vm", "set", vm.name, "--add-net", network],
+  run: ({ vm, part }, meta) => set(vm, { spec: { nics: [part] } }, meta),
+  command: ({ vm, part }) => ["vm", "set", vm.name, "--add-net", nicWordOf(part)],
 };
 
 /** A disk or NIC of a VM. */
@@ -104,7 +121,7 @@ export const removeDisk: Action<Part<string>> = {
   name: "Remove",
   call: common.call,
   role: common.role,
-  disabledReason: common.disabledReason,
+  disabledReason: ({ vm }) => whyImporting(vm),
   confirm: ({ vm, part }) => ({
     title: `Remove disk ${part} from ${vm.name}?`,
     effects: ["The volume and its data are kept.", ...whenRemoved(vm, part)],

@@ -3,6 +3,7 @@ import { client } from "../../api/client.ts";
 import { type ApplianceDescription, VmService, VolumeService } from "../../api/gen/pool/v1/pool_pb.ts";
 import type { Vm, VmSnapshot } from "../../api/model.ts";
 import { RequestId } from "../../api/request.ts";
+import { whyImporting } from "../../display.ts";
 import { BLOCK_BYTES, END, header, padded } from "../../ova/tar.ts";
 import { VmdkStream } from "../../ova/vmdk.ts";
 import { type OnProgress, type Sink, saveAs } from "../saveFile.ts";
@@ -28,6 +29,7 @@ export const commandOf = (exported: Exported): string[] => [
 ];
 
 export function disabledReason({ vm, snapshot }: Exported): string {
+  if (whyImporting(vm)) return whyImporting(vm);
   if (snapshot) return snapshot.state === "ready" ? "" : "The snapshot is not ready";
   return vm.state === "stopped" || vm.state === "failed"
     ? ""

@@ -50,7 +50,9 @@ const cdromsOf = (vm: Installation) => [vm.iso, vm.drivers].filter(Boolean);
 /** Builds the request that plans or creates the VM. */
 export function requestOf(vm: Installation) {
   const basics = basicsOf(vm);
-  const spec = { ...specOf(basics), machine: "q35", pc: { ...pcOf(vm), cdroms: cdromsOf(vm) } };
+  // An empty field selects the default here, but an empty value in a request clears the setting.
+  const pc = pcOf({ ...vm, serialNumber: vm.serialNumber || undefined, nicNames: vm.nicNames || undefined });
+  const spec = { ...specOf(basics), machine: "q35", pc: { ...pc, cdroms: cdromsOf(vm) } };
   return { name: vm.name, spec, diskSizeBytes: parseBytes(basics.disk) ?? 0n };
 }
 

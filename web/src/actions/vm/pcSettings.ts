@@ -11,6 +11,11 @@ export const PC_FLAGS = {
   diskModel: "--disk-model",
   nicModel: "--nic-model",
   timezone: "--timezone",
+  uuid: "--uuid",
+  cpuModel: "--cpu-model",
+  serialNumber: "--serial-number",
+  updateKeys: "--update-keys",
+  nicNames: "--nic-names",
 };
 
 /** Form values of the q35 settings, written as on the command line. */
@@ -29,12 +34,18 @@ export const pcDraftOf = (pc?: PcSpec): PcDraft => ({
   diskModel: pc?.diskModel ?? "",
   nicModel: pc?.nicModel ?? "",
   timezone: pc?.timezone ?? "",
+  uuid: pc?.uuid ?? "",
+  cpuModel: pc?.cpuModel ?? "",
+  serialNumber: pc?.serialNumber ?? "",
+  updateKeys: onOff(pc?.updateKeys),
+  nicNames: pc?.nicNames ?? "",
 });
 
 /** Returns the q35 part of a request, or `undefined` if `values` has no q35 setting. */
 export function pcOf(values: Partial<PcDraft>) {
   if (!Object.keys(PC_FLAGS).some(key => key in values)) return undefined;
   const { os, firmware, secureBoot, tpm, boot, display, diskModel, nicModel, timezone } = values;
+  const { uuid, cpuModel, serialNumber, updateKeys, nicNames } = values;
   return {
     ...(os && { os }),
     ...(firmware && { firmware }),
@@ -44,6 +55,11 @@ export function pcOf(values: Partial<PcDraft>) {
     ...(display && { display }),
     ...(diskModel && { diskModel }),
     ...(nicModel && { nicModel }),
+    ...(uuid && { uuid }),
+    ...(cpuModel && { cpuModel }),
+    ...(updateKeys && { updateKeys: updateKeys === "on" }),
     timezone,
+    serialNumber,
+    nicNames,
   } satisfies MessageInitShape<typeof PcSpecSchema>;
 }

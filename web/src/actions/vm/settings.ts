@@ -3,6 +3,7 @@ import { client } from "../../api/client.ts";
 import { MEMORY_GROWTH_MAX, VM_RULES } from "../../api/gen/limits.ts";
 import { VmService, type VmSpecSchema } from "../../api/gen/pool/v1/pool_pb.ts";
 import type { Vm } from "../../api/model.ts";
+import { isOff } from "../../display.ts";
 import { bytes, parseBytes } from "../../ui/format.ts";
 import type { ActionResult, Meta } from "../action.ts";
 import { enterWhole, isWhole } from "../range.ts";
@@ -111,12 +112,13 @@ const IMMEDIATE: Immediate = {
   labels: "",
   description: "",
   protected: "",
+  firewall: "",
   "pc.firmware_volume": "",
 };
 
 /** Describes when changes to a running VM take effect. Returns "" for a stopped VM. */
 export function effectOf(vm: Vm): string {
-  if (vm.state === "stopped" || vm.state === "failed") return "";
+  if (isOff(vm)) return "";
   const has = (setting: string) => !vm.pending.includes(setting);
   const most = vm.spec?.memoryMaxBytes ?? 0n;
   const grows = vm.spec?.bus === "pci" && has("bus") && has("memory_max_bytes") && most > 0n;

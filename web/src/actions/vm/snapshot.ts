@@ -2,8 +2,9 @@ import { client } from "../../api/client.ts";
 import { VmService } from "../../api/gen/pool/v1/pool_pb.ts";
 import type { Vm, VmSnapshot } from "../../api/model.ts";
 import { after, completed } from "../../api/task.ts";
-import { isStranded, vmPath } from "../../display.ts";
+import { isOff, isStranded, vmPath, whyImporting } from "../../display.ts";
 import { list } from "../../ui/format.ts";
+import { option } from "../../ui/shell.ts";
 import type { Action, ActionResult, Meta, Prompt } from "../action.ts";
 import { step } from "../action.ts";
 import { whyProtected } from "../metadata/metadata.ts";
@@ -21,8 +22,8 @@ export const COPY_ALL = "Full clone (copy all data)";
 export const nameNow = (): string => `at-${new Date().toISOString().slice(0, 16).replace(/[T:]/g, "-")}`;
 
 const full = ({ vm, snapshot }: SnapshotTarget): string => `${vm.name}@${snapshot.name}`;
-const isTaken = ({ snapshot }: SnapshotTarget): string =>
-  snapshot.state === "ready" ? "" : "The snapshot is not ready";
+const isTaken = ({ vm, snapshot }: SnapshotTarget): string =>
+  snapshot.state === "ready" ? whyImporting(vm) : "The snapshot is not ready";
 
 /** The volumes in a VM snapshot, whose disks are named VOLUME@NAME. */
 const disksThen = (snapshot: VmSnapshot): string[] =>
@@ -34,13 +35,20 @@ export function otherDisks({ vm, snapshot }: SnapshotTarget): string[] {
   return [...then.filter(disk => !vm.disks.includes(disk)), ...vm.disks.filter(disk => !then.includes(disk))];
 }
 
-export async function take(vm: Vm, name: string, memory: boolean, meta: Meta): Promise<ActionResult> {
-  return { task: (await client(VmService).snapshot({ meta, vm: vm.name, name, memory })).id };
+interface NewSnapshot {
+  name: string;
+  memory?: boolean;
+  description?: string;
 }
 
-export const commandOf = (vm: Vm, name: string, memory: boolean): string[] => [
+export async function take(vm: Vm, snapshot: NewSnapshot, meta: Meta): Promise<ActionResult> {
+  return { task: (await client(VmService).snapshot({ meta, vm: vm.name, ...snapshot })).id };
+}
+
+export const commandOf = (vm: Vm, { name, memory, description = "" }: NewSnapshot): string[] => [
   ...["vm", "snapshot", vm.name, name || "NAME"],
   ...(memory ? ["--memory"] : []),
+  ...option("--description", description),
 ];
 
 export interface Reversion extends SnapshotTarget {
@@ -48,7 +56,6 @@ export interface Reversion extends SnapshotTarget {
   isRestarted?: boolean;
 }
 
-const isOff = (vm: Vm): boolean => vm.state === "stopped" || vm.state === "failed";
 const restoresMemory = (kept: SnapshotTarget): boolean =>
   kept.snapshot.memory && otherDisks(kept).length === 0;
 

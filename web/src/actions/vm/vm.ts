@@ -4,7 +4,7 @@ import { STOP_TIMEOUT_S_DEFAULT } from "../../api/gen/limits.ts";
 import { HostService, VmService } from "../../api/gen/pool/v1/pool_pb.ts";
 import type { Task, Vm, VmState } from "../../api/model.ts";
 import { after, completed } from "../../api/task.ts";
-import { isStranded, settingLabel } from "../../display.ts";
+import { isOff, isStranded, settingLabel } from "../../display.ts";
 import type { Action, ActionResult, Prompt } from "../action.ts";
 import { type Meta, step } from "../action.ts";
 import { CHECK_POWER } from "../host/host.ts";
@@ -117,6 +117,20 @@ export const reboot: Action<Vm> = {
   command: vm => ["vm", "reboot", vm.name],
 };
 
+export const reset: Action<Vm> = {
+  ...reboot,
+  name: "Reset",
+  isDestructive: true,
+  confirm: vm => ({
+    title: `Reset ${vm.name}?`,
+    effects: [
+      "The VM is forced off and starts again on the same host. Data that was not written to disk is lost.",
+    ],
+  }),
+  run: async (vm, meta) => begun(await client(VmService).reboot({ meta, vm: vm.name, force: true })),
+  command: vm => [...reboot.command(vm), "--force"],
+};
+
 export const pause: Action<Vm> = {
   name: "Pause",
   call: "VmService/Pause",
@@ -195,10 +209,7 @@ const removing = (withDisks: boolean): Action<Vm> => ({
   call: withDisks ? "VmService/DeleteWithDisks" : "VmService/Delete",
   role: "operator",
   isDestructive: true,
-  disabledReason: vm =>
-    vm.state === "stopped" || vm.state === "failed"
-      ? whyStranded(vm) || whyProtected(vm)
-      : `Stop ${vm.name} first`,
+  disabledReason: vm => (isOff(vm) ? whyStranded(vm) || whyProtected(vm) : `Stop ${vm.name} first`),
   confirm: vm => {
     const deleted = withDisks ? vm.ownDisks : [];
     const kept = [...vm.disks, vm.pc?.firmwareVolume].filter(disk => disk && !deleted.includes(disk));
@@ -285,6 +296,7 @@ export function actionsFor(vm: Vm): Action<Vm>[] {
     pause,
     suspend,
     reboot,
+    reset,
     stop,
     forceOff,
     remove,

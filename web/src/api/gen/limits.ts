@@ -41,6 +41,7 @@ export const VM_RULES = {
   "memory_max_bytes": { level: 5, effect: "NextBoot" },
   "disks": { level: 4, effect: "HotPlug" },
   "nics": { level: 4, effect: "HotPlug" },
+  "firewall": { level: 7, effect: "Now" },
   "kernel": { level: 4, effect: "NextBoot" },
   "initrd": { level: 4, effect: "NextBoot" },
   "cmdline": { level: 4, effect: "NextBoot" },
@@ -74,6 +75,10 @@ export const VM_RULES = {
   "pc.timezone": { level: 6, effect: "NextBoot" },
   "pc.efi_loader": { level: 6, effect: "NextBoot" },
   "pc.disk_profile": { level: 7, effect: "NextBoot" },
+  "pc.cpu_model": { level: 7, effect: "NextBoot" },
+  "pc.serial_number": { level: 7, effect: "NextBoot" },
+  "pc.update_keys": { level: 7, effect: "NextBoot" },
+  "pc.nic_names": { level: 7, effect: "NextBoot" },
   "container": { level: 6, effect: "NextBoot" },
   "guest_kernel": { level: 6, effect: "NextBoot" },
 } as const;
@@ -99,6 +104,11 @@ export const NETWORK_RULES = {
   "range": { level: 5, effect: "Now" },
   "excluded": { level: 5, effect: "Now" },
   "open": { level: 6, effect: "Now" },
+  "private": { level: 7, effect: "WhileStopped" },
+  "plain": { level: 7, effect: "WhileStopped" },
+  "exit": { level: 7, effect: "Now" },
+  "router_host": { level: 7, effect: "Now" },
+  "ipv6_prefix": { level: 7, effect: "WhileStopped" },
 } as const;
 
 export const GROUP_RULES = {

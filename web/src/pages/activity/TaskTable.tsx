@@ -40,7 +40,13 @@ const FIELDS: readonly Field<Task>[] = [
 ];
 
 function matches(task: Task, filter: Filter): boolean {
-  const message = [taskLabel(task), ...task.objects, task.principal, task.error].join(" ");
+  const message = [
+    taskLabel(task),
+    ...task.objects,
+    principalName(task.principal),
+    task.principal,
+    task.error,
+  ].join(" ");
   const object = task.objects.find(each => each === filter.object) ?? "";
   return fits({ kind: task.kind, object, message }, filter);
 }

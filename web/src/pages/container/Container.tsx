@@ -43,6 +43,10 @@ export default function Container({ vm, spec }: Properties) {
     Restarts: `${status?.restarts ?? 0} (policy: ${draft.restart})`,
     Environment: Object.keys(process?.env ?? {}).join(", "),
     Volumes: draft.mounts.map(mountWord).join(", "),
+    "Disk usage": Object.entries(status?.usedPercent ?? {})
+      .map(([path, used]) => `${path} ${used} %`)
+      .sort()
+      .join(", "),
     Secrets: spec.secrets.join(", "),
     Files: spec.files.map(file => file.path).join(", "),
     "Memory reservation": draft.reservation,

@@ -2,6 +2,7 @@ import { Button, FaultText } from "../../actions/ActionButton.tsx";
 import { run, runCommandOf } from "../../actions/container/container.ts";
 import { draftOf, fieldErrorsOf } from "../../actions/container/settings.ts";
 import { NO_SOURCE, type Source, wordOf } from "../../actions/container/source.ts";
+import { forwardOfPublished, hasForwards } from "../../actions/network/forward.ts";
 import { useValues } from "../../actions/useDraft.ts";
 import { useRun } from "../../actions/useRun.ts";
 import { EMPTY, fieldErrorsOf as vmErrorsOf } from "../../actions/vm/create.ts";
@@ -10,11 +11,12 @@ import {
   CONTAINER_MEMORY_DEFAULT,
   CONTAINER_VCPUS_DEFAULT,
 } from "../../api/gen/limits.ts";
+import type { Network } from "../../api/model.ts";
 import { useVm } from "../../live/index.ts";
 import { useUnsaved } from "../../live/unsaved.ts";
 import { Command } from "../../ui/Command.tsx";
 import { Fold, optionsOf, Select, TextField } from "../../ui/Form.tsx";
-import { bytes } from "../../ui/format.ts";
+import { bytes, words } from "../../ui/format.ts";
 import { quoted } from "../../ui/shell.ts";
 import { defaultNics } from "../newVm/DeviceFields.tsx";
 import { MetadataFields } from "../parts/Metadata.tsx";
@@ -27,10 +29,11 @@ export default function NewContainer({
   networks,
   template,
 }: {
-  networks: readonly string[];
+  networks: readonly Network[];
   template: string;
 }) {
-  const [vm, changeVm] = useValues({ ...EMPTY, machine: "", nics: defaultNics(networks) });
+  const names = networks.map(network => network.name);
+  const [vm, changeVm] = useValues({ ...EMPTY, machine: "", ports: "", nics: defaultNics(names) });
   const [source, changeSource] = useValues<Source>({
     ...NO_SOURCE,
     template,
@@ -42,8 +45,13 @@ export default function NewContainer({
   const work = useRun();
   const isTaken = useVm(vm.name) && !work.isBusy && !work.fault;
   useUnsaved(Boolean(vm.name) && !work.isBusy);
-  const errors = { ...vmErrorsOf(vm), ...(isTaken && { name: "This name is in use" }) };
-  const field = (key: "name" | "vcpus" | "memory" | "disk") => ({
+  const canPublish = (name?: string) => hasForwards(networks.find(each => each.name === name)?.kind);
+  const errors = {
+    ...(!words(vm.ports).every(forwardOfPublished) && { ports: "Enter ports such as 8080:80 or 53:53/udp" }),
+    ...vmErrorsOf(vm),
+    ...(isTaken && { name: "This name is in use" }),
+  };
+  const field = (key: "name" | "vcpus" | "memory" | "disk" | "ports") => ({
     value: vm[key],
     why: errors[key],
     onChange: (value: string) => changeVm({ [key]: value }),
@@ -74,11 +82,23 @@ export default function NewContainer({
         </div>
         <Select
           label="Network"
-          hint="On a network, the container has its own address with all its ports."
-          options={optionsOf(networks, "None")}
+          hint="On a network, the container has its own address with all its ports. A private or NAT network can publish them."
+          options={optionsOf(names, "None")}
           value={vm.nics[0]?.network ?? ""}
-          onChange={network => changeVm({ nics: defaultNics([network].filter(Boolean)) })}
+          onChange={network =>
+            changeVm({
+              nics: defaultNics([network].filter(Boolean)),
+              ...(!canPublish(network) && { ports: "" }),
+            })
+          }
         />
+        {canPublish(vm.nics[0]?.network) && (
+          <TextField
+            label="Published ports"
+            hint="Outside port and container port, such as 8080:80 or 53:53/udp. Separate with spaces."
+            {...field("ports")}
+          />
+        )}
         <Fields draft={draft} change={change} secrets={secrets} button={<StoreSecret onStored={addSecret} />}>
           <Select
             label="Machine"

@@ -1,15 +1,27 @@
+import { useState } from "react";
 import { ActionButton, FaultText } from "../../actions/ActionButton.tsx";
 import { andThen } from "../../actions/action.ts";
-import { add, commandOf, EMPTY, remove } from "../../actions/container/registry.ts";
+import { add, commandOf, EMPTY, remove, share, shareCommandOf } from "../../actions/container/registry.ts";
 import { DialogButton } from "../../actions/DialogButton.tsx";
 import { FormDialog } from "../../actions/FormDialog.tsx";
 import { useValues } from "../../actions/useDraft.ts";
 import { client } from "../../api/client.ts";
-import { RegistryService } from "../../api/gen/pool/v1/container_image_pb.ts";
+import { type Registry, RegistryService } from "../../api/gen/pool/v1/container_image_pb.ts";
 import { useQuery } from "../../api/useQuery.ts";
 import { Check, TextField } from "../../ui/Form.tsx";
 import { Records } from "../../ui/Records.tsx";
-import { Text } from "../../ui/Text.tsx";
+import { Lines, Text } from "../../ui/Text.tsx";
+
+const SHARING = {
+  label: "Shared with limited roles",
+  lines: true,
+  hint: "One role's selector per line, such as team=shop, or “all”. Other limited roles pull without the login.",
+};
+
+interface DialogProperties {
+  onChange: () => void;
+  onClose: () => void;
+}
 
 export function Registries() {
   const { value, fault, again } = useQuery(signal => client(RegistryService).list({}, { signal }), []);
@@ -28,8 +40,16 @@ export function Registries() {
             head: "Connection",
             cell: each => (each.plainHttp ? "HTTP" : each.hasCa ? "HTTPS, own CA" : "HTTPS"),
           },
+          { head: "Shared with", cell: each => <Lines lines={each.sharedWith} empty="none" /> },
         ]}
-        actions={each => <ActionButton action={andThen(remove, again)} target={each} />}
+        actions={each => (
+          <>
+            <DialogButton name="Share" call="RegistryService/Share" needs="admin">
+              {close => <ShareDialog registry={each} onChange={again} onClose={close} />}
+            </DialogButton>
+            <ActionButton action={andThen(remove, again)} target={each} />
+          </>
+        )}
         empty="No registries. Add one that needs a login, a private CA or plain HTTP."
       />
       <div className="tools" style={{ marginTop: 12 }}>
@@ -41,7 +61,7 @@ export function Registries() {
   );
 }
 
-function AddDialog({ onChange, onClose }: { onChange: () => void; onClose: () => void }) {
+function AddDialog({ onChange, onClose }: DialogProperties) {
   const [draft, change] = useValues(EMPTY);
   const field = (key: Exclude<keyof typeof EMPTY, "plainHttp">) => ({
     value: draft[key],
@@ -59,7 +79,7 @@ function AddDialog({ onChange, onClose }: { onChange: () => void; onClose: () =>
       <TextField
         label="Host"
         placeholder="registry.example.org:5000"
-        hint="Adding a host again replaces its settings."
+        hint="Adding a host again replaces its settings, but keeps its sharing if you enter none."
         {...field("host")}
       />
       <div className="sizes">
@@ -71,6 +91,7 @@ function AddDialog({ onChange, onClose }: { onChange: () => void; onClose: () =>
           {...field("password")}
         />
       </div>
+      <TextField {...SHARING} {...field("sharedWith")} />
       <Check
         label="Connect without TLS"
         value={draft.plainHttp}
@@ -79,6 +100,27 @@ function AddDialog({ onChange, onClose }: { onChange: () => void; onClose: () =>
       {!draft.plainHttp && (
         <TextField label="CA certificate" lines hint="Optional, in PEM format." {...field("caPem")} />
       )}
+    </FormDialog>
+  );
+}
+
+function ShareDialog({
+  registry: { host, sharedWith },
+  onChange,
+  onClose,
+}: DialogProperties & { registry: Registry }) {
+  const before = sharedWith.filter(each => each !== "none").join("\n");
+  const [text, setText] = useState(before);
+  return (
+    <FormDialog
+      title={`Share the login for ${host}`}
+      verb="Save"
+      isReady={text !== before}
+      command={shareCommandOf(host, text)}
+      submit={meta => share(host, text, meta).finally(onChange)}
+      onClose={onClose}
+    >
+      <TextField {...SHARING} placeholder="none" value={text} onChange={setText} />
     </FormDialog>
   );
 }

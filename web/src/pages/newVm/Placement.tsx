@@ -10,6 +10,7 @@ import {
   VmService,
 } from "../../api/gen/pool/v1/pool_pb.ts";
 import { useQuery } from "../../api/useQuery.ts";
+import { reasonsOf } from "../../display.ts";
 import { Glyph } from "../../ui/State.tsx";
 import { Text } from "../../ui/Text.tsx";
 
@@ -46,7 +47,7 @@ export function Placement({ plan }: { plan: CreateVmPlan }) {
             <Glyph tone={host.fits ? "ok" : "off"} />{" "}
             {host.host === plan.host ? <b>{host.host}</b> : host.host}{" "}
             <span className="soft">
-              <Text>{host.reasons.join("; ")}</Text>
+              <Text>{reasonsOf(host)}</Text>
             </span>
           </li>
         ))}

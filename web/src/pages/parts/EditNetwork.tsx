@@ -1,14 +1,24 @@
 import { FormDialog } from "../../actions/FormDialog.tsx";
-import { ALL_OPEN, draftOf, fieldErrorsOf, set, setCommandOf } from "../../actions/network/network.ts";
+import {
+  ALL_OPEN,
+  draftOf,
+  fieldErrorsOf,
+  hasLink,
+  set,
+  setCommandOf,
+} from "../../actions/network/network.ts";
 import { useDraft } from "../../actions/useDraft.ts";
 import type { Network } from "../../api/model.ts";
+import { useGuestNetworksReason } from "../../live/features.ts";
 import { Select, TextField } from "../../ui/Form.tsx";
+import { PrivateFields } from "../networks/PrivateFields.tsx";
 import { LinkFields, RangeFields } from "./NetworkFields.tsx";
 
 const KINDS = [
   { value: "bridge", label: "Bridge" },
   { value: "vlan", label: "VLAN" },
 ];
+const PRIVATE = { value: "private", label: "Private" };
 const NAT = { value: "nat", label: "NAT on each host" };
 
 export const IPV6 = [
@@ -19,9 +29,17 @@ export const IPV6 = [
 export const OPEN_HINT =
   "Guests cannot reach the pool's hosts, link-local addresses or metadata addresses, except those listed here. Separate addresses and ranges with spaces.";
 
-export function EditNetwork({ network, onClose }: { network: Network; onClose: () => void }) {
+interface Properties {
+  network: Network;
+  networks: readonly Network[];
+  onClose: () => void;
+}
+
+export function EditNetwork({ network, networks, onClose }: Properties) {
   const { changes, isReady, field } = useDraft(draftOf(network), fieldErrorsOf);
   const kind = field("kind");
+  const isPrivate = kind.value === "private";
+  const fromNat = useGuestNetworksReason() ? [NAT] : [NAT, PRIVATE];
   return (
     <FormDialog
       title={`Edit ${network.name}`}
@@ -33,14 +51,20 @@ export function EditNetwork({ network, onClose }: { network: Network; onClose: (
     >
       <p>
         Running VMs get a changed gateway and DNS servers at their next boot. Changes that would disconnect
-        them are rejected.
+        them are rejected.{isPrivate && " Stop the VMs before you change the type, encryption or IPv6."}
       </p>
       <TextField label="Name" autoFocus {...field("name")} />
-      <Select label="Type" options={network.kind === "nat" ? [...KINDS, NAT] : KINDS} {...kind} />
-      {kind.value !== "nat" && <LinkFields isVlan={kind.value === "vlan"} field={field} />}
+      {network.kind !== "private" && (
+        <Select label="Type" options={network.kind === "nat" ? [...KINDS, ...fromNat] : KINDS} {...kind} />
+      )}
+      {isPrivate && <PrivateFields networks={networks} field={field} />}
+      {hasLink(kind.value) && <LinkFields isVlan={kind.value === "vlan"} field={field} />}
       <TextField
         label="Subnet"
-        hint="For example, 10.20.0.0/24. Leave empty if the network has its own DHCP server."
+        hint={
+          hasLink(kind.value) &&
+          "For example, 10.20.0.0/24. Leave empty if the network has its own DHCP server."
+        }
         {...field("subnet")}
       />
       <TextField label="Gateway" {...field("gateway")} />
@@ -57,7 +81,7 @@ export function EditNetwork({ network, onClose }: { network: Network; onClose: (
           {...field("open")}
         />
       )}
-      <Select label="IPv6 for guests" options={IPV6} {...field("ipv6")} />
+      {!isPrivate && <Select label="IPv6 for guests" options={IPV6} {...field("ipv6")} />}
     </FormDialog>
   );
 }

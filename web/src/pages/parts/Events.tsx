@@ -1,14 +1,26 @@
+import { summarize } from "../../activity/sentences.ts";
 import type { Event } from "../../api/gen/pool/v1/common_pb.ts";
 import { exact, moment } from "../../ui/format.ts";
 import { Text } from "../../ui/Text.tsx";
 import { ObjectLink } from "./Link.tsx";
 
+interface Properties {
+  events: readonly Event[];
+  /** The object of the page, which is not linked. */
+  about?: string;
+  /** Whether to show every event, in the daemon's words. */
+  isRaw?: boolean;
+}
+
 /** Lists events, newest first. */
-export function Events({ events, about }: { events: readonly Event[]; about?: string }) {
+export function Events({ events, about, isRaw }: Properties) {
   if (events.length === 0) return <p className="soft">No events.</p>;
+  const rows = isRaw
+    ? events.map(event => ({ event, noun: "", name: event.object, rest: `: ${event.message}` }))
+    : summarize(events);
   return (
     <ul className="list ev">
-      {events.map(event => (
+      {rows.map(({ event, noun, name, rest }) => (
         <li key={`${event.revision}.${event.ordinal}`}>
           <time
             className="soft"
@@ -18,12 +30,9 @@ export function Events({ events, about }: { events: readonly Event[]; about?: st
             {moment(event.timeMs)}
           </time>
           <span>
-            {event.object !== about && (
-              <>
-                <ObjectLink object={event.object} />:{" "}
-              </>
-            )}
-            <Text>{event.message}</Text>
+            {noun}{" "}
+            {event.object === about ? <Text>{name}</Text> : <ObjectLink object={event.object} text={name} />}
+            <Text>{rest}</Text>
           </span>
         </li>
       ))}

@@ -9,6 +9,7 @@ import {
   importAddress,
   importFile,
   NO_OPTIONS,
+  nameOfFile,
 } from "../../actions/template/image.ts";
 import { useValues, type Values } from "../../actions/useDraft.ts";
 import { useRun } from "../../actions/useRun.ts";
@@ -44,7 +45,7 @@ interface Properties {
 export function Import({ kind, isKernel, onImported, onClose }: Properties) {
   const isImage = kind === "image";
   const [source, setSource] = useState("file");
-  const [name, setName] = useState("");
+  const [typedName, setName] = useState<string>();
   const [login, setLogin] = useState("");
   const [file, setFile] = useState<File>();
   const [address, setAddress] = useState("");
@@ -55,9 +56,10 @@ export function Import({ kind, isKernel, onImported, onClose }: Properties) {
   const run = useRun();
   const stop = useRef<AbortController>(undefined);
   useEffect(() => () => stop.current?.abort(), []);
-  useUnsaved(Boolean(name || file || address));
+  useUnsaved(Boolean(typedName || file || address));
 
   const isFile = source === "file";
+  const name = typedName ?? nameOfFile(isFile ? (file?.name ?? "") : address.trim());
   const made: ImportTarget = { kind, name: name.trim(), user: login.trim(), options };
   const entry = entryOf(made.name || "golden", address.trim(), sums.trim());
   const iso = { name: made.name, url: address.trim(), checksum: sums.trim() };
@@ -148,12 +150,7 @@ export function Import({ kind, isKernel, onImported, onClose }: Properties) {
               />
             </>
           )}
-          <TextField
-            label={`${NOUNS[kind]} name`}
-            placeholder={isKernel ? "vmlinux" : isImage ? "win11" : "golden"}
-            value={name}
-            onChange={setName}
-          />
+          <TextField label={`${NOUNS[kind]} name`} value={name} onChange={setName} />
           {kind === "template" && (
             <TextField
               label="Login user"

@@ -118,7 +118,11 @@ export default function ImportVm({ onClose }: { onClose: () => void }) {
         <div className="body">
           <p>
             Import an appliance from VMware, VirtualBox or another hypervisor: an .ova file, or an .ovf file
-            together with its disks and manifest. The guests need virtio drivers.
+            together with its disks and manifest.
+          </p>
+          <p>
+            Import VMs from Proxmox (.conf, .vma), VMware (.vmx) and libvirt with{" "}
+            <code>poolctl vm import</code>.
           </p>
           <UploadField multiple onChange={choose} />
           <FaultText fault={fault} />

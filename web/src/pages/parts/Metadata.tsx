@@ -11,7 +11,7 @@ import {
   set,
 } from "../../actions/metadata/metadata.ts";
 import { useValues, type Values } from "../../actions/useDraft.ts";
-import { pairsError, pairsOf } from "../../labels/selector.ts";
+import { pairsError, pairsOf, tagOf, tagsOf } from "../../labels/selector.ts";
 import { useUnsaved } from "../../live/unsaved.ts";
 import { Check, TextField } from "../../ui/Form.tsx";
 import type { Column } from "../../ui/Table.tsx";
@@ -27,9 +27,9 @@ interface Properties {
 export const LABELS_COLUMN: Column<Labelled> = {
   head: "Labels",
   isExtra: true,
-  value: ({ labels }) => pairsOf(labels).join(", "),
+  value: ({ labels }) => tagsOf(labels).join(", "),
   cell: ({ labels }) => {
-    const text = pairsOf(labels).join(", ");
+    const text = tagsOf(labels).join(", ");
     return (
       text && (
         <span className="two-lines small soft" title={text}>
@@ -64,7 +64,7 @@ export function Metadata({ kind, object }: Properties) {
           {object.protected && <b className="tag">Protected</b>}
           {pairs.map(pair => (
             <Link key={pair} className="tag" to={`/${kind}s?find=${encodeURIComponent(pair)}`}>
-              {pair}
+              {tagOf(pair)}
             </Link>
           ))}
         </div>
@@ -106,7 +106,7 @@ export function MetadataFields({ draft, change }: Values<MetadataDraft>) {
       <TextField
         label="Labels"
         placeholder="env=prod team=web"
-        hint="KEY=VALUE. Separate with spaces."
+        hint="KEY=VALUE, or KEY alone for a tag. Separate with spaces."
         why={pairsError(draft.labels)}
         value={draft.labels}
         onChange={labels => change({ labels })}

@@ -32,7 +32,7 @@ export function Tasks({ tasks, migrations, onDismiss }: Properties) {
   );
 }
 
-function Running({ task, migration }: { task: Task; migration: Migration | undefined }) {
+export function Running({ task, migration }: { task: Task; migration?: Migration }) {
   const permille = migration?.record ? copiedPermille(migration) : task.progress?.permille;
   const left = migration?.record?.etaMs ?? task.progress?.remainingMs;
   const { kind, name } = objectOf(task.objects[0] ?? "");

@@ -10,6 +10,7 @@ import { hostPath, hostState, hostTone, isOffForMaintenance, vmPath } from "../.
 import { useLive } from "../../live/index.ts";
 import { copiedPermille } from "../../migration/progress.ts";
 import { bytes, moment, percent } from "../../ui/format.ts";
+import { CpuLoad } from "../../ui/State.tsx";
 import { Text } from "../../ui/Text.tsx";
 import type { Segment } from "./MemoryBar.tsx";
 import { MemoryBar, SmallVms } from "./MemoryBar.tsx";
@@ -170,12 +171,12 @@ function Row({ host, isLeader, segments, widthPx, chosen, held, onChoose, onHold
       </span>
       <span>
         {host.cpuPermille !== undefined && !isLost && (
-          <>
+          <CpuLoad permille={host.cpuPermille}>
             {percent(host.cpuPermille)}
             <div className="bar">
               <i style={{ width: `${host.cpuPermille / 10}%` }} />
             </div>
-          </>
+          </CpuLoad>
         )}
       </span>
       {isLost || host.witness ? (

@@ -1,6 +1,8 @@
 import { useState } from "react";
+import { Link } from "react-router";
 import { ActionButton, Button, FaultText } from "../../actions/ActionButton.tsx";
 import { remove } from "../../actions/template/kernel.ts";
+import { useTitle } from "../../live/index.ts";
 import { bytes, count } from "../../ui/format.ts";
 import { Text } from "../../ui/Text.tsx";
 import { Import } from "../parts/Import.tsx";
@@ -17,12 +19,29 @@ export function ImportIso({ onImported }: { onImported?: (name: string) => void 
 }
 
 /** Lists the ISO, firmware, kernel and initrd images. */
-export function Images() {
+export default function Images() {
+  useTitle("ISO images");
   const { images, fault } = useImages();
   const [isOpen, setOpen] = useState(false);
   return (
     <section>
-      <h2>ISO, firmware and kernel images</h2>
+      <div className="head">
+        <div>
+          <h1>ISO images</h1>
+          <p>
+            CDs to <Link to="/vms/new?iso">install a VM</Link> from, and firmware and kernel images.
+          </p>
+        </div>{" "}
+        <div className="acts">
+          <ImportIso />
+          <Button
+            name="Import kernel or initrd"
+            call="UploadService/Import"
+            needs="operator"
+            onClick={() => setOpen(true)}
+          />
+        </div>
+      </div>
       <FaultText fault={fault} />
       {images.length > 0 && (
         <ul className="list" aria-label="Images">
@@ -40,15 +59,6 @@ export function Images() {
           ))}
         </ul>
       )}
-      <div className="tools" style={{ marginTop: 12 }}>
-        <ImportIso />
-        <Button
-          name="Import kernel or initrd"
-          call="UploadService/Import"
-          needs="operator"
-          onClick={() => setOpen(true)}
-        />
-      </div>
       {isOpen && <Import kind="image" isKernel onClose={() => setOpen(false)} />}
     </section>
   );

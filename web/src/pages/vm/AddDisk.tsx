@@ -24,6 +24,7 @@ export function AddDisk({ vm }: { vm: Vm }) {
         name={addDisk.name}
         call={addDisk.call}
         needs={addDisk.role}
+        why={addDisk.disabledReason({ vm, part: NEW_DISK })}
         onClick={() => setPart(NEW_DISK)}
       />
       {part && (

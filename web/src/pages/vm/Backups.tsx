@@ -2,6 +2,7 @@ import { Link } from "react-router";
 import { ActionButton, FaultText } from "../../actions/ActionButton.tsx";
 import { backUp } from "../../actions/backup/repository.ts";
 import type { Vm } from "../../api/model.ts";
+import { whyImporting } from "../../display.ts";
 import { Loading } from "../../ui/Notice.tsx";
 import { BackupTasks } from "../backups/BackupTasks.tsx";
 import { Repository } from "../backups/Repository.tsx";
@@ -21,7 +22,11 @@ export default function Backups({ vm }: { vm: Vm }) {
         {(writable.length > 0 ? writable : [""]).map(target => (
           <ActionButton
             key={target}
-            action={writable.length > 1 ? { ...backUp, name: `Back up to ${target}` } : backUp}
+            action={{
+              ...backUp,
+              ...(writable.length > 1 && { name: `Back up to ${target}` }),
+              disabledReason: source => whyImporting(vm) || backUp.disabledReason(source),
+            }}
             target={{ source: `vm/${vm.name}`, target }}
           />
         ))}

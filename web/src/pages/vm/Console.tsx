@@ -1,6 +1,5 @@
 import { Code, ConnectError } from "@connectrpc/connect";
 import { useEffect, useRef, useState } from "react";
-import { useSearchParams } from "react-router";
 import { Button, FaultText } from "../../actions/ActionButton.tsx";
 import { client } from "../../api/client.ts";
 import { type Fault, faultOf } from "../../api/errors.ts";
@@ -10,12 +9,13 @@ import { Cursor } from "../../console/cursor.ts";
 import { Keyboard, pause } from "../../console/keyboard.ts";
 import { quoted } from "../../ui/shell.ts";
 import { FullScreen } from "./FullScreen.tsx";
+import { OpenWindow, useOwnWindow } from "./OwnWindow.tsx";
 import { confirmPaste, Send, useTerminal } from "./Terminal.tsx";
 
 const RETRY_MS = 1000;
 /** Maximum wait for the live stream, so that the log is shown even if the guest is silent. */
 const OPEN_MS = 1000;
-const OFF: readonly VmState[] = ["stopped", "failed", "suspended"];
+const OFF: readonly VmState[] = ["stopped", "failed", "suspended", "importing"];
 
 /** The serial console, which survives migrations and reboots. Guest output can affect only the terminal. */
 export default function Console({ vm }: { vm: Vm }) {
@@ -100,15 +100,7 @@ export default function Console({ vm }: { vm: Vm }) {
           />
         )}
         <FullScreen frame={frame} onChange={() => terminal.current?.focus()} />
-        {!isOwnWindow && (
-          <button
-            type="button"
-            className="btn"
-            onClick={() => window.open("?window", `console-${vm.id}`, "width=960,height=640")}
-          >
-            Open in new window
-          </button>
-        )}
+        {!isOwnWindow && <OpenWindow name={`console-${vm.id}`} size="width=960,height=640" />}
         {source === "live" && (
           <span className="soft small">
             All keys go to the guest; <kbd>Ctrl</kbd> <kbd>]</kbd> leaves the terminal.
@@ -118,16 +110,6 @@ export default function Console({ vm }: { vm: Vm }) {
       {text !== undefined && <Send text={text} onSend={send} onClose={() => setText(undefined)} />}
     </div>
   );
-}
-
-/** Hides the rest of the page if the URL has `?window`, and returns whether it has. */
-function useOwnWindow(): boolean {
-  const isOwn = useSearchParams()[0].has("window");
-  useEffect(() => {
-    document.body.classList.toggle("console-window", isOwn);
-    return () => document.body.classList.remove("console-window");
-  }, [isOwn]);
-  return isOwn;
 }
 
 type Show = (data: Uint8Array, isOld: boolean) => void;

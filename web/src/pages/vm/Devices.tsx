@@ -1,16 +1,37 @@
 import { ActionButton } from "../../actions/ActionButton.tsx";
+import { DialogButton } from "../../actions/DialogButton.tsx";
+import { FormDialog } from "../../actions/FormDialog.tsx";
 import { PromptButton } from "../../actions/PromptButton.tsx";
-import { addNic, forceUnplug, hasHotPlug, removeDisk, removeNic } from "../../actions/vm/devices.ts";
+import { useValues } from "../../actions/useDraft.ts";
+import { macErrorOf } from "../../actions/vm/create.ts";
+import {
+  addNic,
+  forceUnplug,
+  hasHotPlug,
+  modelOf,
+  removeDisk,
+  removeNic,
+  setDiskModel,
+  whenAdded,
+} from "../../actions/vm/devices.ts";
+import { resize } from "../../actions/volume/volume.ts";
 import { client } from "../../api/client.ts";
 import { NetworkService } from "../../api/gen/pool/v1/network_pb.ts";
 import type { Vm } from "../../api/model.ts";
 import { useQuery } from "../../api/useQuery.ts";
+import { whyImporting } from "../../display.ts";
+import { useVolume } from "../../live/index.ts";
+import { Select, TextField } from "../../ui/Form.tsx";
+import { bytes } from "../../ui/format.ts";
 import { Text } from "../../ui/Text.tsx";
 import { AddDisk } from "./AddDisk.tsx";
+import { EditNic } from "./EditNic.tsx";
+import { DISK_MODELS } from "./PcFields.tsx";
 
 /** Lists a VM's configured disks and NICs, and marks pending additions and removals. */
-export function Devices({ vm }: { vm: Vm }) {
+export function Devices({ vm, onChange }: { vm: Vm; onChange: () => void }) {
   const networks = useQuery(signal => client(NetworkService).list({}, { signal }), []);
+  const names = networks.value?.networks.map(network => network.name) ?? [];
   const disks = vm.spec?.disks ?? vm.disks;
   const nics = vm.spec?.nics ?? vm.nics;
   const oldDisks = vm.disks.filter(disk => !disks.includes(disk));
@@ -24,13 +45,7 @@ export function Devices({ vm }: { vm: Vm }) {
         <h2>Disks</h2>
         <ul className="list" aria-label="Disks">
           {disks.map(disk => (
-            <li key={disk} className="row">
-              <span>
-                <Text>{disk}</Text>
-                {!vm.disks.includes(disk) && <span className="soft"> {later(disk)}</span>}
-              </span>
-              <ActionButton action={removeDisk} target={{ vm, part: disk }} />
-            </li>
+            <Disk key={disk} vm={vm} disk={disk} note={vm.disks.includes(disk) ? "" : later(disk)} />
           ))}
           {oldDisks.map(disk => (
             <li key={disk}>
@@ -44,12 +59,17 @@ export function Devices({ vm }: { vm: Vm }) {
         <h2>NICs</h2>
         <ul className="list" aria-label="NICs">
           {nics.map(nic => (
-            <li key={nic.mac} className="row">
+            <li key={nic.mac} className="entry">
               <span>
                 <Text>{nic.network}</Text> <span className="soft">{nic.mac}</span>
                 {!vm.nics.some(each => each.mac === nic.mac) && <span className="soft"> {later()}</span>}
               </span>
-              <ActionButton action={removeNic} target={{ vm, part: nic }} />
+              <div className="acts">
+                <DialogButton name="Edit" call="VmService/Set" needs="operator">
+                  {close => <EditNic vm={vm} nic={nic} onChange={onChange} onClose={close} />}
+                </DialogButton>
+                <ActionButton action={removeNic} target={{ vm, part: nic }} />
+              </div>
             </li>
           ))}
           {oldNics.map(nic => (
@@ -62,11 +82,14 @@ export function Devices({ vm }: { vm: Vm }) {
           ))}
         </ul>
         <div className="acts" style={{ marginTop: 12 }}>
-          <PromptButton
-            prompt={addNic}
-            target={vm}
-            options={networks.value?.networks.map(network => network.name) ?? []}
-          />
+          <DialogButton
+            name={addNic.name}
+            call={addNic.call}
+            needs={addNic.role}
+            why={names.length > 0 ? "" : "The pool has no network: create one first"}
+          >
+            {close => <AddNic vm={vm} networks={names} onClose={close} />}
+          </DialogButton>
         </div>
       </section>
       {hasHotPlug(vm) && oldDisks.length + oldNics.length > 0 && !forceUnplug.disabledReason(vm) && (
@@ -78,5 +101,62 @@ export function Devices({ vm }: { vm: Vm }) {
         </section>
       )}
     </>
+  );
+}
+
+function Disk({ vm, disk, note }: { vm: Vm; disk: string; note: string }) {
+  const volume = useVolume(disk);
+  const model = modelOf(vm.spec?.pc, disk);
+  const target = { vm, part: disk };
+  return (
+    <li className="entry">
+      <span>
+        <Text>{disk}</Text>{" "}
+        <span className="soft">
+          {[volume && bytes(volume.sizeBytes), model, note].filter(Boolean).join(", ")}
+        </span>
+      </span>
+      <div className="acts">
+        {volume && (
+          <PromptButton prompt={{ ...resize, disabledReason: () => whyImporting(vm) }} target={volume} />
+        )}
+        {model && !vm.container && (
+          <PromptButton prompt={setDiskModel} target={target} options={Object.keys(DISK_MODELS)} />
+        )}
+        <ActionButton action={removeDisk} target={target} />
+      </div>
+    </li>
+  );
+}
+
+function AddNic({ vm, networks, onClose }: { vm: Vm; networks: readonly string[]; onClose: () => void }) {
+  const [part, change] = useValues({ network: networks[0] ?? "", mac: "" });
+  const why = macErrorOf(part.mac);
+  return (
+    <FormDialog
+      title={`Add a NIC to ${vm.name}`}
+      verb={addNic.name}
+      isReady={!why}
+      command={why ? [] : addNic.command({ vm, part })}
+      submit={meta => addNic.run({ vm, part }, meta)}
+      onClose={onClose}
+    >
+      <p>IP addresses are assigned automatically.{whenAdded(vm)}</p>
+      <div className="sizes">
+        <Select
+          label="Network"
+          options={networks.map(value => ({ value, label: value }))}
+          value={part.network}
+          onChange={network => change({ network })}
+        />
+        <TextField
+          label="MAC address"
+          placeholder="automatic"
+          why={why}
+          value={part.mac}
+          onChange={mac => change({ mac: mac.trim() })}
+        />
+      </div>
+    </FormDialog>
   );
 }

@@ -6,7 +6,15 @@ import { client } from "../../api/client.ts";
 import { EventService, type VmGuest, type VmSeed, VmService } from "../../api/gen/pool/v1/pool_pb.ts";
 import type { Vm } from "../../api/model.ts";
 import { useQuery } from "../../api/useQuery.ts";
-import { activityPath, addressOf, hostPath, settingLabel, volumePath, volumeTone } from "../../display.ts";
+import {
+  activityPath,
+  addressOf,
+  hostPath,
+  reasonsOf,
+  settingLabel,
+  volumePath,
+  volumeTone,
+} from "../../display.ts";
 import { useLive, useMetrics } from "../../live/index.ts";
 import { Command } from "../../ui/Command.tsx";
 import { bytes, moment, percent, rate } from "../../ui/format.ts";
@@ -17,6 +25,7 @@ import { Facts } from "../parts/Facts.tsx";
 import { History } from "../parts/History.tsx";
 import { AddDisk } from "./AddDisk.tsx";
 import { GuestLogin } from "./GuestLogin.tsx";
+import { WarmImport } from "./WarmImport.tsx";
 
 const Container = lazy(() => import("../container/Container.tsx"));
 
@@ -59,7 +68,11 @@ export function Overview({ vm }: { vm: Vm }) {
         </p>
       )}
       <Suspense>{container && <Container vm={vm} spec={container} />}</Suspense>
-      <History object={object} memoryBytes={Number(vm.memoryBytes)} />
+      {vm.warmImport ? (
+        <WarmImport vm={vm} from={vm.warmImport} />
+      ) : (
+        <History object={object} memoryBytes={Number(vm.memoryBytes)} />
+      )}
       <div className="two">
         <div>
           <section>
@@ -86,7 +99,7 @@ export function Overview({ vm }: { vm: Vm }) {
                     <Link to={hostPath(host.host)}>{host.host}</Link>
                   </span>
                   <span className="soft">
-                    <Text>{host.reasons.join("; ") || (host.fits ? "Fits" : "Does not fit")}</Text>
+                    <Text>{reasonsOf(host) || (host.fits ? "Fits" : "Does not fit")}</Text>
                   </span>
                 </li>
               ))}

@@ -1,4 +1,6 @@
 import type { PcDraft } from "../../actions/vm/pcSettings.ts";
+import { VM_RULES } from "../../api/gen/limits.ts";
+import { useLevelReason } from "../../live/features.ts";
 import { Select, TextField } from "../../ui/Form.tsx";
 
 interface Field {
@@ -11,6 +13,14 @@ export const GUEST_SYSTEMS = [
   { value: "windows", label: "Windows", note: "UEFI, Secure Boot, TPM" },
   { value: "other", label: "Other", note: "BIOS, SATA, e1000" },
 ];
+
+export const DISK_MODELS = {
+  virtio: "virtio",
+  "virtio-scsi": "virtio SCSI",
+  sata: "SATA",
+  pvscsi: "PVSCSI",
+  "lsi-sas": "LSI SAS",
+};
 
 const ON_OFF = { on: "On", off: "Off" };
 const CHOICES: readonly [keyof PcDraft, string, Record<string, string>][] = [
@@ -28,23 +38,24 @@ const CHOICES: readonly [keyof PcDraft, string, Record<string, string>][] = [
     },
   ],
   ["display", "Display", { vnc: "VNC", spice: "SPICE and VNC" }],
-  ["diskModel", "Disk model", { virtio: "virtio", sata: "SATA", pvscsi: "PVSCSI", "lsi-sas": "LSI SAS" }],
+  ["diskModel", "Disk model", DISK_MODELS],
   ["nicModel", "NIC model", { virtio: "virtio", e1000e: "e1000e", e1000: "e1000", vmxnet3: "vmxnet3" }],
 ];
 
 /** The fields of a q35 VM's hardware. `first` has the initial values, which remain selectable. */
 export function PcFields({ field, first }: { field: (key: keyof PcDraft) => Field; first: PcDraft }) {
+  const isBehind = useLevelReason(VM_RULES["pc.cpu_model"].level);
+  const choice = (key: keyof PcDraft, labels: Record<string, string>) => ({
+    ...field(key),
+    options: Object.entries({ [first[key]]: first[key] || "Default", ...labels }).map(([value, label]) => ({
+      value,
+      label,
+    })),
+  });
   return (
     <>
       {CHOICES.map(([key, title, labels]) => (
-        <Select
-          key={key}
-          label={title}
-          options={Object.entries({ [first[key]]: first[key] || "Default", ...labels }).map(
-            ([value, label]) => ({ value, label }),
-          )}
-          {...field(key)}
-        />
+        <Select key={key} label={title} {...choice(key, labels)} />
       ))}
       <TextField
         label="Time zone of the clock"
@@ -52,6 +63,27 @@ export function PcFields({ field, first }: { field: (key: keyof PcDraft) => Fiel
         hint="Windows expects its own time zone here, such as Europe/Berlin."
         {...field("timezone")}
       />
+      <TextField label="System UUID" hint="Software licences may depend on it." {...field("uuid")} />
+      {!isBehind && (
+        <>
+          <TextField
+            label="Serial number"
+            hint="In SMBIOS. “uuid” selects the system UUID."
+            {...field("serialNumber")}
+          />
+          <Select label="CPU model" {...choice("cpuModel", { host: "host", qemu64: "qemu64" })} />
+          <Select
+            label="Update Secure Boot keys"
+            hint="Each boot adds the firmware image's new certificates. Suspend BitLocker first."
+            {...choice("updateKeys", ON_OFF)}
+          />
+          <TextField
+            label="NIC names"
+            hint="The interface names in a Linux guest, in order, such as ens18,enp1s0."
+            {...field("nicNames")}
+          />
+        </>
+      )}
     </>
   );
 }

@@ -7,11 +7,13 @@ import type { Vm } from "../../api/model.ts";
 import { pause } from "../../console/keyboard.ts";
 import { type Combination, LAYOUTS, translate } from "../../console/layout.ts";
 import { ScreenSocket } from "../../console/socket.ts";
+import { isOff } from "../../display.ts";
 import { Dialog } from "../../ui/Dialog.tsx";
 import { Select, TextField } from "../../ui/Form.tsx";
 import { count } from "../../ui/format.ts";
 import { quoted } from "../../ui/shell.ts";
 import { FullScreen } from "./FullScreen.tsx";
+import { OpenWindow, useOwnWindow } from "./OwnWindow.tsx";
 
 const RECONNECT_MS = 300;
 /** Delay after a refusal, whose cause may pass: the VM is recovering, or has too many viewers. */
@@ -24,7 +26,8 @@ const LAYOUT_KEY = "keyboard-layout";
 
 /** The screen of a q35 VM. It reconnects after a migration or reboot. */
 export default function Screen({ vm }: { vm: Vm }) {
-  if (!["stopped", "failed", "suspended"].includes(vm.state)) return <Viewer vm={vm} />;
+  const isOwnWindow = useOwnWindow();
+  if (!isOff(vm) && vm.state !== "suspended") return <Viewer vm={vm} isOwnWindow={isOwnWindow} />;
   return (
     <div className="tools">
       <span className="soft">{vm.name} is not running, so it has no screen.</span>
@@ -33,7 +36,7 @@ export default function Screen({ vm }: { vm: Vm }) {
   );
 }
 
-function Viewer({ vm }: { vm: Vm }) {
+function Viewer({ vm, isOwnWindow }: { vm: Vm; isOwnWindow: boolean }) {
   const frame = useRef<HTMLDivElement>(null);
   const box = useRef<HTMLDivElement>(null);
   const { rfb, fault } = useConnection(vm.name, box);
@@ -41,7 +44,7 @@ function Viewer({ vm }: { vm: Vm }) {
   const [isAsking, setAsking] = useState(false);
   const why = !rfb ? "The screen is not connected" : vm.state === "paused" ? `${vm.name} is paused` : "";
   return (
-    <div className="screen" ref={frame}>
+    <div className={isOwnWindow ? "screen own" : "screen"} ref={frame}>
       <div className="tools">
         <Button
           name="Ctrl-Alt-Del"
@@ -59,6 +62,7 @@ function Viewer({ vm }: { vm: Vm }) {
           onClick={() => (typing.isBusy ? typing.type([]) : setAsking(true))}
         />
         <FullScreen frame={frame} onChange={() => rfb?.focus()} />
+        {!isOwnWindow && <OpenWindow name={`screen-${vm.id}`} size="width=1280,height=850" />}
         <span className="soft small" role="status">
           {rfb ? (
             <>

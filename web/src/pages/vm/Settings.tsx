@@ -41,7 +41,7 @@ export default function Settings({ vm }: { vm: Vm }) {
       <Form vm={shown.value} onSaved={shown.again} />
       <div>
         {shown.value.spec?.pc && <Cdroms vm={shown.value} drives={shown.value.spec.pc.cdroms} />}
-        <Devices vm={shown.value} />
+        <Devices vm={shown.value} onChange={shown.again} />
       </div>
     </div>
   );
@@ -66,7 +66,10 @@ const FREEZE = [
 ];
 
 function Form({ vm, onSaved }: { vm: Vm; onSaved: () => void }) {
-  const form = useDraft(draftOf(vm), (_, draft) => fieldErrorsOf(draft));
+  const form = useDraft(draftOf(vm), ({ uuid }, draft) => ({
+    ...fieldErrorsOf(draft),
+    ...(uuid === "" && { uuid: "Enter a UUID" }),
+  }));
   const { changes, fieldErrors, isChanged, field } = form;
   const run = useRun();
   const save = async () => {

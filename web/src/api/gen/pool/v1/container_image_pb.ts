@@ -14,7 +14,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file pool/v1/container_image.proto.
  */
 export const file_pool_v1_container_image: GenFile = /*@__PURE__*/
-  fileDesc("Ch1wb29sL3YxL2NvbnRhaW5lcl9pbWFnZS5wcm90bxIHcG9vbC52MSJ9ChBQdWxsSW1hZ2VSZXF1ZXN0EiIKBG1ldGEYASABKAsyFC5wb29sLnYxLlJlcXVlc3RNZXRhEhEKCXJlZmVyZW5jZRgCIAEoCRIOCgZwb2xpY3kYAyABKAkSEAoIdGVtcGxhdGUYBCABKAkSEAoIcmVwbGljYXMYBSABKA0irAEKG0ltcG9ydENvbnRhaW5lckltYWdlUmVxdWVzdBIiCgRtZXRhGAEgASgLMhQucG9vbC52MS5SZXF1ZXN0TWV0YRIOCgZ1cGxvYWQYAiABKAkSDAoEa2luZBgDIAEoCRImCgh0ZW1wbGF0ZRgEIAEoCzIULnBvb2wudjEuTmV3VGVtcGxhdGUSEQoJcmVmZXJlbmNlGAUgASgJEhAKCHJlcGxpY2FzGAYgASgNIn8KFkNvbnRhaW5lckltYWdlUHJvZ3Jlc3MSDQoFcGhhc2UYASABKAkSEgoKZG9uZV9ieXRlcxgCIAEoBBITCgt0b3RhbF9ieXRlcxgDIAEoBBIQCgh0ZW1wbGF0ZRgEIAEoCRIbCgR0YXNrGAUgASgLMg0ucG9vbC52MS5UYXNrIooBChJBZGRSZWdpc3RyeVJlcXVlc3QSIgoEbWV0YRgBIAEoCzIULnBvb2wudjEuUmVxdWVzdE1ldGESDAoEaG9zdBgCIAEoCRIMCgR1c2VyGAMgASgJEhAKCHBhc3N3b3JkGAQgASgJEhIKCnBsYWluX2h0dHAYBSABKAgSDgoGY2FfcGVtGAYgASgJIj4KFUxpc3RSZWdpc3RyaWVzUmVxdWVzdBIRCglwYWdlX3NpemUYDiABKA0SEgoKcGFnZV90b2tlbhgPIAEoCSJqChZMaXN0UmVnaXN0cmllc1Jlc3BvbnNlEhAKCHJldmlzaW9uGAEgASgEEiUKCnJlZ2lzdHJpZXMYAiADKAsyES5wb29sLnYxLlJlZ2lzdHJ5EhcKD25leHRfcGFnZV90b2tlbhgPIAEoCSJJChVEZWxldGVSZWdpc3RyeVJlcXVlc3QSIgoEbWV0YRgBIAEoCzIULnBvb2wudjEuUmVxdWVzdE1ldGESDAoEaG9zdBgCIAEoCSJKCghSZWdpc3RyeRIMCgRob3N0GAEgASgJEgwKBHVzZXIYAiABKAkSEgoKcGxhaW5faHR0cBgDIAEoCBIOCgZoYXNfY2EYBCABKAgysAEKFUNvbnRhaW5lckltYWdlU2VydmljZRJECgRQdWxsEhkucG9vbC52MS5QdWxsSW1hZ2VSZXF1ZXN0Gh8ucG9vbC52MS5Db250YWluZXJJbWFnZVByb2dyZXNzMAESUQoGSW1wb3J0EiQucG9vbC52MS5JbXBvcnRDb250YWluZXJJbWFnZVJlcXVlc3QaHy5wb29sLnYxLkNvbnRhaW5lckltYWdlUHJvZ3Jlc3MwATLOAQoPUmVnaXN0cnlTZXJ2aWNlEjUKA0FkZBIbLnBvb2wudjEuQWRkUmVnaXN0cnlSZXF1ZXN0GhEucG9vbC52MS5SZWdpc3RyeRJHCgRMaXN0Eh4ucG9vbC52MS5MaXN0UmVnaXN0cmllc1JlcXVlc3QaHy5wb29sLnYxLkxpc3RSZWdpc3RyaWVzUmVzcG9uc2USOwoGRGVsZXRlEh4ucG9vbC52MS5EZWxldGVSZWdpc3RyeVJlcXVlc3QaES5wb29sLnYxLlJlZ2lzdHJ5YgZwcm90bzM", [file_pool_v1_common, file_pool_v1_pool]);
+  fileDesc("Ch1wb29sL3YxL2NvbnRhaW5lcl9pbWFnZS5wcm90bxIHcG9vbC52MSJ9ChBQdWxsSW1hZ2VSZXF1ZXN0EiIKBG1ldGEYASABKAsyFC5wb29sLnYxLlJlcXVlc3RNZXRhEhEKCXJlZmVyZW5jZRgCIAEoCRIOCgZwb2xpY3kYAyABKAkSEAoIdGVtcGxhdGUYBCABKAkSEAoIcmVwbGljYXMYBSABKA0irAEKG0ltcG9ydENvbnRhaW5lckltYWdlUmVxdWVzdBIiCgRtZXRhGAEgASgLMhQucG9vbC52MS5SZXF1ZXN0TWV0YRIOCgZ1cGxvYWQYAiABKAkSDAoEa2luZBgDIAEoCRImCgh0ZW1wbGF0ZRgEIAEoCzIULnBvb2wudjEuTmV3VGVtcGxhdGUSEQoJcmVmZXJlbmNlGAUgASgJEhAKCHJlcGxpY2FzGAYgASgNIn8KFkNvbnRhaW5lckltYWdlUHJvZ3Jlc3MSDQoFcGhhc2UYASABKAkSEgoKZG9uZV9ieXRlcxgCIAEoBBITCgt0b3RhbF9ieXRlcxgDIAEoBBIQCgh0ZW1wbGF0ZRgEIAEoCRIbCgR0YXNrGAUgASgLMg0ucG9vbC52MS5UYXNrIp8BChJBZGRSZWdpc3RyeVJlcXVlc3QSIgoEbWV0YRgBIAEoCzIULnBvb2wudjEuUmVxdWVzdE1ldGESDAoEaG9zdBgCIAEoCRIMCgR1c2VyGAMgASgJEhAKCHBhc3N3b3JkGAQgASgJEhIKCnBsYWluX2h0dHAYBSABKAgSDgoGY2FfcGVtGAYgASgJEhMKC3NoYXJlZF93aXRoGAcgAygJIj4KFUxpc3RSZWdpc3RyaWVzUmVxdWVzdBIRCglwYWdlX3NpemUYDiABKA0SEgoKcGFnZV90b2tlbhgPIAEoCSJqChZMaXN0UmVnaXN0cmllc1Jlc3BvbnNlEhAKCHJldmlzaW9uGAEgASgEEiUKCnJlZ2lzdHJpZXMYAiADKAsyES5wb29sLnYxLlJlZ2lzdHJ5EhcKD25leHRfcGFnZV90b2tlbhgPIAEoCSJJChVEZWxldGVSZWdpc3RyeVJlcXVlc3QSIgoEbWV0YRgBIAEoCzIULnBvb2wudjEuUmVxdWVzdE1ldGESDAoEaG9zdBgCIAEoCSJfCghSZWdpc3RyeRIMCgRob3N0GAEgASgJEgwKBHVzZXIYAiABKAkSEgoKcGxhaW5faHR0cBgDIAEoCBIOCgZoYXNfY2EYBCABKAgSEwoLc2hhcmVkX3dpdGgYBSADKAkiXQoUU2hhcmVSZWdpc3RyeVJlcXVlc3QSIgoEbWV0YRgBIAEoCzIULnBvb2wudjEuUmVxdWVzdE1ldGESDAoEaG9zdBgCIAEoCRITCgtzaGFyZWRfd2l0aBgDIAMoCTKwAQoVQ29udGFpbmVySW1hZ2VTZXJ2aWNlEkQKBFB1bGwSGS5wb29sLnYxLlB1bGxJbWFnZVJlcXVlc3QaHy5wb29sLnYxLkNvbnRhaW5lckltYWdlUHJvZ3Jlc3MwARJRCgZJbXBvcnQSJC5wb29sLnYxLkltcG9ydENvbnRhaW5lckltYWdlUmVxdWVzdBofLnBvb2wudjEuQ29udGFpbmVySW1hZ2VQcm9ncmVzczABMokCCg9SZWdpc3RyeVNlcnZpY2USNQoDQWRkEhsucG9vbC52MS5BZGRSZWdpc3RyeVJlcXVlc3QaES5wb29sLnYxLlJlZ2lzdHJ5EkcKBExpc3QSHi5wb29sLnYxLkxpc3RSZWdpc3RyaWVzUmVxdWVzdBofLnBvb2wudjEuTGlzdFJlZ2lzdHJpZXNSZXNwb25zZRI7CgZEZWxldGUSHi5wb29sLnYxLkRlbGV0ZVJlZ2lzdHJ5UmVxdWVzdBoRLnBvb2wudjEuUmVnaXN0cnkSOQoFU2hhcmUSHS5wb29sLnYxLlNoYXJlUmVnaXN0cnlSZXF1ZXN0GhEucG9vbC52MS5SZWdpc3RyeWIGcHJvdG8z", [file_pool_v1_common, file_pool_v1_pool]);
 
 /**
  * @generated from message pool.v1.PullImageRequest
@@ -191,6 +191,13 @@ export type AddRegistryRequest = Message<"pool.v1.AddRegistryRequest"> & {
    * @generated from field: string ca_pem = 6;
    */
   caPem: string;
+
+  /**
+   * See `ShareRegistryRequest`. If empty, a registry that exists keeps its setting.
+   *
+   * @generated from field: repeated string shared_with = 7;
+   */
+  sharedWith: string[];
 };
 
 /**
@@ -294,6 +301,13 @@ export type Registry = Message<"pool.v1.Registry"> & {
    * @generated from field: bool has_ca = 4;
    */
   hasCa: boolean;
+
+  /**
+   * See `ShareRegistryRequest`.
+   *
+   * @generated from field: repeated string shared_with = 5;
+   */
+  sharedWith: string[];
 };
 
 /**
@@ -302,6 +316,35 @@ export type Registry = Message<"pool.v1.Registry"> & {
  */
 export const RegistrySchema: GenMessage<Registry> = /*@__PURE__*/
   messageDesc(file_pool_v1_container_image, 7);
+
+/**
+ * @generated from message pool.v1.ShareRegistryRequest
+ */
+export type ShareRegistryRequest = Message<"pool.v1.ShareRegistryRequest"> & {
+  /**
+   * @generated from field: pool.v1.RequestMeta meta = 1;
+   */
+  meta?: RequestMeta | undefined;
+
+  /**
+   * @generated from field: string host = 2;
+   */
+  host: string;
+
+  /**
+   * `all`, `none`, or selectors of limited roles such as `team=shop`. Other limited roles pull anonymously.
+   *
+   * @generated from field: repeated string shared_with = 3;
+   */
+  sharedWith: string[];
+};
+
+/**
+ * Describes the message pool.v1.ShareRegistryRequest.
+ * Use `create(ShareRegistryRequestSchema)` to create a new message.
+ */
+export const ShareRegistryRequestSchema: GenMessage<ShareRegistryRequest> = /*@__PURE__*/
+  messageDesc(file_pool_v1_container_image, 8);
 
 /**
  * Turns container images into templates.
@@ -362,6 +405,16 @@ export const RegistryService: GenService<{
   delete: {
     methodKind: "unary";
     input: typeof DeleteRegistryRequestSchema;
+    output: typeof RegistrySchema;
+  },
+  /**
+   * Sets which limited roles may pull with the login.
+   *
+   * @generated from rpc pool.v1.RegistryService.Share
+   */
+  share: {
+    methodKind: "unary";
+    input: typeof ShareRegistryRequestSchema;
     output: typeof RegistrySchema;
   },
 }> = /*@__PURE__*/

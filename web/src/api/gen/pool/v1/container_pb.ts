@@ -15,7 +15,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file pool/v1/container.proto.
  */
 export const file_pool_v1_container: GenFile = /*@__PURE__*/
-  fileDesc("Chdwb29sL3YxL2NvbnRhaW5lci5wcm90bxIHcG9vbC52MSKTAQoWVXBkYXRlQ29udGFpbmVyUmVxdWVzdBIiCgRtZXRhGAEgASgLMhQucG9vbC52MS5SZXF1ZXN0TWV0YRIKCgJ2bRgCIAEoCRIQCgh0ZW1wbGF0ZRgDIAEoCRIpCgljb250YWluZXIYBCABKAsyFi5wb29sLnYxLkNvbnRhaW5lclNwZWMSDAoEdW5kbxgFIAEoCCKPAQoTQ3JlYXRlU2VjcmV0UmVxdWVzdBIiCgRtZXRhGAEgASgLMhQucG9vbC52MS5SZXF1ZXN0TWV0YRIMCgRuYW1lGAIgASgJEg8KB2NvbnRlbnQYAyABKAwSDwoHcmVwbGFjZRgEIAEoCBIkCghtZXRhZGF0YRiMASABKAsyES5wb29sLnYxLk1ldGFkYXRhIjsKEkxpc3RTZWNyZXRzUmVxdWVzdBIRCglwYWdlX3NpemUYDiABKA0SEgoKcGFnZV90b2tlbhgPIAEoCSJiChNMaXN0U2VjcmV0c1Jlc3BvbnNlEhAKCHJldmlzaW9uGAEgASgEEiAKB3NlY3JldHMYAiADKAsyDy5wb29sLnYxLlNlY3JldBIXCg9uZXh0X3BhZ2VfdG9rZW4YDyABKAkiRwoTRGVsZXRlU2VjcmV0UmVxdWVzdBIiCgRtZXRhGAEgASgLMhQucG9vbC52MS5SZXF1ZXN0TWV0YRIMCgRuYW1lGAIgASgJIpQBCgZTZWNyZXQSDAoEbmFtZRgBIAEoCRISCgpjaGFuZ2VkX21zGAIgASgEEgsKA3ZtcxgDIAMoCRIsCgZsYWJlbHMYjAEgAygLMhsucG9vbC52MS5TZWNyZXQuTGFiZWxzRW50cnkaLQoLTGFiZWxzRW50cnkSCwoDa2V5GAEgASgJEg0KBXZhbHVlGAIgASgJOgI4ATJMChBDb250YWluZXJTZXJ2aWNlEjgKBlVwZGF0ZRIfLnBvb2wudjEuVXBkYXRlQ29udGFpbmVyUmVxdWVzdBoNLnBvb2wudjEuVGFzazLEAQoNU2VjcmV0U2VydmljZRI3CgZDcmVhdGUSHC5wb29sLnYxLkNyZWF0ZVNlY3JldFJlcXVlc3QaDy5wb29sLnYxLlNlY3JldBJBCgRMaXN0EhsucG9vbC52MS5MaXN0U2VjcmV0c1JlcXVlc3QaHC5wb29sLnYxLkxpc3RTZWNyZXRzUmVzcG9uc2USNwoGRGVsZXRlEhwucG9vbC52MS5EZWxldGVTZWNyZXRSZXF1ZXN0Gg8ucG9vbC52MS5TZWNyZXRiBnByb3RvMw", [file_pool_v1_common, file_pool_v1_container_spec, file_pool_v1_pool]);
+  fileDesc("Chdwb29sL3YxL2NvbnRhaW5lci5wcm90bxIHcG9vbC52MSKTAQoWVXBkYXRlQ29udGFpbmVyUmVxdWVzdBIiCgRtZXRhGAEgASgLMhQucG9vbC52MS5SZXF1ZXN0TWV0YRIKCgJ2bRgCIAEoCRIQCgh0ZW1wbGF0ZRgDIAEoCRIpCgljb250YWluZXIYBCABKAsyFi5wb29sLnYxLkNvbnRhaW5lclNwZWMSDAoEdW5kbxgFIAEoCCKPAQoTQ3JlYXRlU2VjcmV0UmVxdWVzdBIiCgRtZXRhGAEgASgLMhQucG9vbC52MS5SZXF1ZXN0TWV0YRIMCgRuYW1lGAIgASgJEg8KB2NvbnRlbnQYAyABKAwSDwoHcmVwbGFjZRgEIAEoCBIkCghtZXRhZGF0YRiMASABKAsyES5wb29sLnYxLk1ldGFkYXRhIjsKEkxpc3RTZWNyZXRzUmVxdWVzdBIRCglwYWdlX3NpemUYDiABKA0SEgoKcGFnZV90b2tlbhgPIAEoCSJiChNMaXN0U2VjcmV0c1Jlc3BvbnNlEhAKCHJldmlzaW9uGAEgASgEEiAKB3NlY3JldHMYAiADKAsyDy5wb29sLnYxLlNlY3JldBIXCg9uZXh0X3BhZ2VfdG9rZW4YDyABKAkiRwoTRGVsZXRlU2VjcmV0UmVxdWVzdBIiCgRtZXRhGAEgASgLMhQucG9vbC52MS5SZXF1ZXN0TWV0YRIMCgRuYW1lGAIgASgJIpQBCgZTZWNyZXQSDAoEbmFtZRgBIAEoCRISCgpjaGFuZ2VkX21zGAIgASgEEgsKA3ZtcxgDIAMoCRIsCgZsYWJlbHMYjAEgAygLMhsucG9vbC52MS5TZWNyZXQuTGFiZWxzRW50cnkaLQoLTGFiZWxzRW50cnkSCwoDa2V5GAEgASgJEg0KBXZhbHVlGAIgASgJOgI4ASI1ChRDb21wYXJlU2VjcmV0UmVxdWVzdBIMCgRuYW1lGAEgASgJEg8KB2NvbnRlbnQYAiABKAwiNgoVQ29tcGFyZVNlY3JldFJlc3BvbnNlEg4KBmV4aXN0cxgBIAEoCBINCgVlcXVhbBgCIAEoCDJMChBDb250YWluZXJTZXJ2aWNlEjgKBlVwZGF0ZRIfLnBvb2wudjEuVXBkYXRlQ29udGFpbmVyUmVxdWVzdBoNLnBvb2wudjEuVGFzazKOAgoNU2VjcmV0U2VydmljZRI3CgZDcmVhdGUSHC5wb29sLnYxLkNyZWF0ZVNlY3JldFJlcXVlc3QaDy5wb29sLnYxLlNlY3JldBJBCgRMaXN0EhsucG9vbC52MS5MaXN0U2VjcmV0c1JlcXVlc3QaHC5wb29sLnYxLkxpc3RTZWNyZXRzUmVzcG9uc2USNwoGRGVsZXRlEhwucG9vbC52MS5EZWxldGVTZWNyZXRSZXF1ZXN0Gg8ucG9vbC52MS5TZWNyZXQSSAoHQ29tcGFyZRIdLnBvb2wudjEuQ29tcGFyZVNlY3JldFJlcXVlc3QaHi5wb29sLnYxLkNvbXBhcmVTZWNyZXRSZXNwb25zZWIGcHJvdG8z", [file_pool_v1_common, file_pool_v1_container_spec, file_pool_v1_pool]);
 
 /**
  * @generated from message pool.v1.UpdateContainerRequest
@@ -207,6 +207,50 @@ export const SecretSchema: GenMessage<Secret> = /*@__PURE__*/
   messageDesc(file_pool_v1_container, 5);
 
 /**
+ * @generated from message pool.v1.CompareSecretRequest
+ */
+export type CompareSecretRequest = Message<"pool.v1.CompareSecretRequest"> & {
+  /**
+   * @generated from field: string name = 1;
+   */
+  name: string;
+
+  /**
+   * @generated from field: bytes content = 2;
+   */
+  content: Uint8Array;
+};
+
+/**
+ * Describes the message pool.v1.CompareSecretRequest.
+ * Use `create(CompareSecretRequestSchema)` to create a new message.
+ */
+export const CompareSecretRequestSchema: GenMessage<CompareSecretRequest> = /*@__PURE__*/
+  messageDesc(file_pool_v1_container, 6);
+
+/**
+ * @generated from message pool.v1.CompareSecretResponse
+ */
+export type CompareSecretResponse = Message<"pool.v1.CompareSecretResponse"> & {
+  /**
+   * @generated from field: bool exists = 1;
+   */
+  exists: boolean;
+
+  /**
+   * @generated from field: bool equal = 2;
+   */
+  equal: boolean;
+};
+
+/**
+ * Describes the message pool.v1.CompareSecretResponse.
+ * Use `create(CompareSecretResponseSchema)` to create a new message.
+ */
+export const CompareSecretResponseSchema: GenMessage<CompareSecretResponse> = /*@__PURE__*/
+  messageDesc(file_pool_v1_container, 7);
+
+/**
  * Containers are VMs. `TemplateService.CreateVm` creates one from an image's template, with `spec.container`.
  *
  * @generated from service pool.v1.ContainerService
@@ -256,6 +300,16 @@ export const SecretService: GenService<{
     methodKind: "unary";
     input: typeof DeleteSecretRequestSchema;
     output: typeof SecretSchema;
+  },
+  /**
+   * Tells whether a secret has the given content.
+   *
+   * @generated from rpc pool.v1.SecretService.Compare
+   */
+  compare: {
+    methodKind: "unary";
+    input: typeof CompareSecretRequestSchema;
+    output: typeof CompareSecretResponseSchema;
   },
 }> = /*@__PURE__*/
   serviceDesc(file_pool_v1_container, 1);

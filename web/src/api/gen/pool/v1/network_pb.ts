@@ -14,7 +14,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file pool/v1/network.proto.
  */
 export const file_pool_v1_network: GenFile = /*@__PURE__*/
-  fileDesc("ChVwb29sL3YxL25ldHdvcmsucHJvdG8SB3Bvb2wudjEirwMKEVNldE5ldHdvcmtSZXF1ZXN0EiIKBG1ldGEYASABKAsyFC5wb29sLnYxLlJlcXVlc3RNZXRhEg8KB25ldHdvcmsYAiABKAkSEQoEbmFtZRgDIAEoCUgAiAEBEhMKBmJyaWRnZRgEIAEoCUgBiAEBEhMKBnVwbGluaxgFIAEoCUgCiAEBEhEKBHZsYW4YBiABKA1IA4gBARITCgZzdWJuZXQYByABKAlIBIgBARIUCgdnYXRld2F5GAggASgJSAWIAQESIQoDZG5zGAkgASgLMhQucG9vbC52MS5OYW1lU2VydmVycxISCgVyYW5nZRgKIAEoCUgGiAEBEigKCGV4Y2x1ZGVkGAsgASgLMhYucG9vbC52MS5BZGRyZXNzUmFuZ2VzEhEKBGlwdjYYDCABKAlIB4gBARIkCgRvcGVuGA0gASgLMhYucG9vbC52MS5BZGRyZXNzUmFuZ2VzQgcKBV9uYW1lQgkKB19icmlkZ2VCCQoHX3VwbGlua0IHCgVfdmxhbkIJCgdfc3VibmV0QgoKCF9nYXRld2F5QggKBl9yYW5nZUIHCgVfaXB2NiIeCgtOYW1lU2VydmVycxIPCgdzZXJ2ZXJzGAEgAygJIh8KDUFkZHJlc3NSYW5nZXMSDgoGcmFuZ2VzGAEgAygJIu4BChRDcmVhdGVOZXR3b3JrUmVxdWVzdBIiCgRtZXRhGAEgASgLMhQucG9vbC52MS5SZXF1ZXN0TWV0YRIMCgRuYW1lGAIgASgJEg4KBmJyaWRnZRgDIAEoCRIOCgZ1cGxpbmsYBCABKAkSDAoEdmxhbhgFIAEoDRILCgNuYXQYBiABKAgSDgoGc3VibmV0GAcgASgJEg8KB2dhdGV3YXkYCCABKAkSCwoDZG5zGAkgAygJEg0KBXJhbmdlGAogASgJEhAKCGV4Y2x1ZGVkGAsgAygJEgwKBGlwdjYYDCABKAkSDAoEb3BlbhgNIAMoCSJLChREZWxldGVOZXR3b3JrUmVxdWVzdBIiCgRtZXRhGAEgASgLMhQucG9vbC52MS5SZXF1ZXN0TWV0YRIPCgduZXR3b3JrGAIgASgJIhkKCk5ldHdvcmtSZWYSCwoDcmVmGAEgASgJIjwKE0xpc3ROZXR3b3Jrc1JlcXVlc3QSEQoJcGFnZV9zaXplGA4gASgNEhIKCnBhZ2VfdG9rZW4YDyABKAkiZQoUTGlzdE5ldHdvcmtzUmVzcG9uc2USEAoIcmV2aXNpb24YASABKAQSIgoIbmV0d29ya3MYAiADKAsyEC5wb29sLnYxLk5ldHdvcmsSFwoPbmV4dF9wYWdlX3Rva2VuGA8gASgJIvoCCgdOZXR3b3JrEgoKAmlkGAEgASgEEgwKBG5hbWUYAiABKAkSDAoEa2luZBgDIAEoCRIOCgZicmlkZ2UYBCABKAkSDgoGdXBsaW5rGAUgASgJEgwKBHZsYW4YBiABKA0SDgoGc3VibmV0GAcgASgJEg8KB2dhdGV3YXkYCCABKAkSCwoDZG5zGAkgAygJEgsKA3ZtcxgKIAMoCRIQCghyZXZpc2lvbhgLIAEoBBITCgtwZW5kaW5nX3ZtcxgMIAMoCRINCgVyYW5nZRgNIAEoCRIQCghleGNsdWRlZBgOIAMoCRIMCgRpcHY2GA8gASgJEiUKBWhvc3RzGBAgAygLMhYucG9vbC52MS5OZXR3b3JrQXRIb3N0Eg4KBmluX3VzZRgRIAMoCRIQCgh3YXJuaW5ncxgSIAMoCRISCgpjcmVhdGVkX21zGBMgASgEEhAKCGlzb2xhdGVkGBQgASgIEgwKBG9wZW4YFSADKAkSCwoDbXR1GBYgASgNIjwKDU5ldHdvcmtBdEhvc3QSDAoEaG9zdBgBIAEoCRINCgVzdGF0ZRgCIAEoCRIOCgZyZWFzb24YAyABKAkiSAoDTmljEg8KB25ldHdvcmsYASABKAkSCwoDbWFjGAIgASgJEgoKAmlwGAMgASgJEhcKD2d1ZXN0X2FkZHJlc3NlcxgEIAMoCSKAAQoJTmljQ29uZmlnEgsKA21hYxgBIAEoDBIKCgJpcBgCIAEoCRIOCgZzdWJuZXQYAyABKAkSDwoHZ2F0ZXdheRgEIAEoCRILCgNkbnMYBSADKAkSEQoJaG9zdF9uYW1lGAYgASgJEgwKBGlwdjYYByABKAkSCwoDbXR1GAggASgNMq8CCg5OZXR3b3JrU2VydmljZRI5CgZDcmVhdGUSHS5wb29sLnYxLkNyZWF0ZU5ldHdvcmtSZXF1ZXN0GhAucG9vbC52MS5OZXR3b3JrEkMKBExpc3QSHC5wb29sLnYxLkxpc3ROZXR3b3Jrc1JlcXVlc3QaHS5wb29sLnYxLkxpc3ROZXR3b3Jrc1Jlc3BvbnNlEi0KBFNob3cSEy5wb29sLnYxLk5ldHdvcmtSZWYaEC5wb29sLnYxLk5ldHdvcmsSOQoGRGVsZXRlEh0ucG9vbC52MS5EZWxldGVOZXR3b3JrUmVxdWVzdBoQLnBvb2wudjEuTmV0d29yaxIzCgNTZXQSGi5wb29sLnYxLlNldE5ldHdvcmtSZXF1ZXN0GhAucG9vbC52MS5OZXR3b3JrYgZwcm90bzM", [file_pool_v1_common]);
+  fileDesc("ChVwb29sL3YxL25ldHdvcmsucHJvdG8SB3Bvb2wudjEi4QMKEVNldE5ldHdvcmtSZXF1ZXN0EiIKBG1ldGEYASABKAsyFC5wb29sLnYxLlJlcXVlc3RNZXRhEg8KB25ldHdvcmsYAiABKAkSEQoEbmFtZRgDIAEoCUgAiAEBEhMKBmJyaWRnZRgEIAEoCUgBiAEBEhMKBnVwbGluaxgFIAEoCUgCiAEBEhEKBHZsYW4YBiABKA1IA4gBARITCgZzdWJuZXQYByABKAlIBIgBARIUCgdnYXRld2F5GAggASgJSAWIAQESIQoDZG5zGAkgASgLMhQucG9vbC52MS5OYW1lU2VydmVycxISCgVyYW5nZRgKIAEoCUgGiAEBEigKCGV4Y2x1ZGVkGAsgASgLMhYucG9vbC52MS5BZGRyZXNzUmFuZ2VzEhEKBGlwdjYYDCABKAlIB4gBARIkCgRvcGVuGA0gASgLMhYucG9vbC52MS5BZGRyZXNzUmFuZ2VzEjAKB3ByaXZhdGUYDiABKAsyHy5wb29sLnYxLlByaXZhdGVOZXR3b3JrU2V0dGluZ3NCBwoFX25hbWVCCQoHX2JyaWRnZUIJCgdfdXBsaW5rQgcKBV92bGFuQgkKB19zdWJuZXRCCgoIX2dhdGV3YXlCCAoGX3JhbmdlQgcKBV9pcHY2Ih4KC05hbWVTZXJ2ZXJzEg8KB3NlcnZlcnMYASADKAkiHwoNQWRkcmVzc1JhbmdlcxIOCgZyYW5nZXMYASADKAkioAIKFENyZWF0ZU5ldHdvcmtSZXF1ZXN0EiIKBG1ldGEYASABKAsyFC5wb29sLnYxLlJlcXVlc3RNZXRhEgwKBG5hbWUYAiABKAkSDgoGYnJpZGdlGAMgASgJEg4KBnVwbGluaxgEIAEoCRIMCgR2bGFuGAUgASgNEgsKA25hdBgGIAEoCBIOCgZzdWJuZXQYByABKAkSDwoHZ2F0ZXdheRgIIAEoCRILCgNkbnMYCSADKAkSDQoFcmFuZ2UYCiABKAkSEAoIZXhjbHVkZWQYCyADKAkSDAoEaXB2NhgMIAEoCRIMCgRvcGVuGA0gAygJEjAKB3ByaXZhdGUYDiABKAsyHy5wb29sLnYxLlByaXZhdGVOZXR3b3JrU2V0dGluZ3MiSwoURGVsZXRlTmV0d29ya1JlcXVlc3QSIgoEbWV0YRgBIAEoCzIULnBvb2wudjEuUmVxdWVzdE1ldGESDwoHbmV0d29yaxgCIAEoCSIZCgpOZXR3b3JrUmVmEgsKA3JlZhgBIAEoCSI8ChNMaXN0TmV0d29ya3NSZXF1ZXN0EhEKCXBhZ2Vfc2l6ZRgOIAEoDRISCgpwYWdlX3Rva2VuGA8gASgJImUKFExpc3ROZXR3b3Jrc1Jlc3BvbnNlEhAKCHJldmlzaW9uGAEgASgEEiIKCG5ldHdvcmtzGAIgAygLMhAucG9vbC52MS5OZXR3b3JrEhcKD25leHRfcGFnZV90b2tlbhgPIAEoCSK4BAoHTmV0d29yaxIKCgJpZBgBIAEoBBIMCgRuYW1lGAIgASgJEgwKBGtpbmQYAyABKAkSDgoGYnJpZGdlGAQgASgJEg4KBnVwbGluaxgFIAEoCRIMCgR2bGFuGAYgASgNEg4KBnN1Ym5ldBgHIAEoCRIPCgdnYXRld2F5GAggASgJEgsKA2RucxgJIAMoCRILCgN2bXMYCiADKAkSEAoIcmV2aXNpb24YCyABKAQSEwoLcGVuZGluZ192bXMYDCADKAkSDQoFcmFuZ2UYDSABKAkSEAoIZXhjbHVkZWQYDiADKAkSDAoEaXB2NhgPIAEoCRIlCgVob3N0cxgQIAMoCzIWLnBvb2wudjEuTmV0d29ya0F0SG9zdBIOCgZpbl91c2UYESADKAkSEAoId2FybmluZ3MYEiADKAkSEgoKY3JlYXRlZF9tcxgTIAEoBBIQCghpc29sYXRlZBgUIAEoCBIMCgRvcGVuGBUgAygJEgsKA210dRgWIAEoDRINCgVwbGFpbhgXIAEoCBIMCgRleGl0GBggASgJEg8KB2V4aXRfaXAYGSABKAkSFAoMZXhpdF9nYXRld2F5GBogASgJEhMKC3JvdXRlcl9ob3N0GBsgASgJEhMKC2lwdjZfcHJlZml4GBwgASgJEiYKBnJvdXRlchgdIAEoCzIWLnBvb2wudjEuTmV0d29ya1JvdXRlchImCghmb3J3YXJkcxgeIAMoCzIULnBvb2wudjEuUG9ydEZvcndhcmQiPAoNTmV0d29ya0F0SG9zdBIMCgRob3N0GAEgASgJEg0KBXN0YXRlGAIgASgJEg4KBnJlYXNvbhgDIAEoCSKXAQoDTmljEg8KB25ldHdvcmsYASABKAkSCwoDbWFjGAIgASgJEgoKAmlwGAMgASgJEhcKD2d1ZXN0X2FkZHJlc3NlcxgEIAMoCRIkCgdvcHRpb25zGAUgASgLMhMucG9vbC52MS5OaWNPcHRpb25zEicKBmZpbHRlchgGIAEoCzIXLnBvb2wudjEuTmljRmlsdGVyU3RhdHMitAEKCU5pY0NvbmZpZxILCgNtYWMYASABKAwSCgoCaXAYAiABKAkSDgoGc3VibmV0GAMgASgJEg8KB2dhdGV3YXkYBCABKAkSCwoDZG5zGAUgAygJEhEKCWhvc3RfbmFtZRgGIAEoCRIMCgRpcHY2GAcgASgJEgsKA210dRgIIAEoDRIiCgZwb2xpY3kYCSABKAsyEi5wb29sLnYxLk5pY1BvbGljeRIOCgZkb21haW4YCiABKAkirQEKCk5pY09wdGlvbnMSEAoIZml4ZWRfaXAYASABKAgSEQoJbWFudWFsX2lwGAIgASgIEgwKBGFsc28YAyADKAkSDQoFdmxhbnMYBCADKAkSDQoFYWxsb3cYBSADKAkSEQoJZ3VhcmRfb2ZmGAYgASgIEhgKEHJhdGVfYnl0ZXNfcGVyX3MYByABKAQSEAoIZm9yd2FyZHMYCCADKAkSDwoHYWxpYXNlcxgJIAMoCSJfCg5OaWNGaWx0ZXJTdGF0cxInCgdkcm9wcGVkGAEgAygLMhYucG9vbC52MS5Ecm9wcGVkRnJhbWVzEg8KB3JlZnVzZWQYAiADKAkSEwoLY29ubmVjdGlvbnMYAyABKA0iQwoNRHJvcHBlZEZyYW1lcxIOCgZyZWFzb24YASABKAkSDgoGZnJhbWVzGAIgASgEEhIKCmFsbG93ZWRfYnkYAyABKAkiVwoJTmljUG9saWN5EiQKB29wdGlvbnMYASABKAsyEy5wb29sLnYxLk5pY09wdGlvbnMSJAoIZmlyZXdhbGwYAiADKAsyEi5wb29sLnYxLlBlZXJHcm91cCJACglQZWVyR3JvdXASEAoIcHJlZml4ZXMYASADKAkSDwoHaW5ib3VuZBgCIAMoCRIQCghvdXRib3VuZBgDIAMoCSLnAQoWUHJpdmF0ZU5ldHdvcmtTZXR0aW5ncxISCgVwbGFpbhgBIAEoCEgAiAEBEhEKBGV4aXQYAiABKAlIAYgBARIPCgdleGl0X2lwGAMgASgJEhQKDGV4aXRfZ2F0ZXdheRgEIAEoCRIYCgtyb3V0ZXJfaG9zdBgFIAEoCUgCiAEBEhgKC2lwdjZfcHJlZml4GAYgASgJSAOIAQESEAoDbXR1GAcgASgNSASIAQFCCAoGX3BsYWluQgcKBV9leGl0Qg4KDF9yb3V0ZXJfaG9zdEIOCgxfaXB2Nl9wcmVmaXhCBgoEX210dSJlCg1OZXR3b3JrUm91dGVyEgwKBGhvc3QYASABKAkSDQoFc3RhdGUYAiABKAkSDwoHYWRkcmVzcxgDIAEoCRIVCg1pcHY2X25leHRfaG9wGAQgASgJEg8KB3Byb2JsZW0YBSABKAkiRgoLUG9ydEZvcndhcmQSDQoFcG9ydHMYASABKAkSCgoCdm0YAiABKAkSCwoDbWFjGAMgASgJEg8KB2FkZHJlc3MYBCABKAkyrwIKDk5ldHdvcmtTZXJ2aWNlEjkKBkNyZWF0ZRIdLnBvb2wudjEuQ3JlYXRlTmV0d29ya1JlcXVlc3QaEC5wb29sLnYxLk5ldHdvcmsSQwoETGlzdBIcLnBvb2wudjEuTGlzdE5ldHdvcmtzUmVxdWVzdBodLnBvb2wudjEuTGlzdE5ldHdvcmtzUmVzcG9uc2USLQoEU2hvdxITLnBvb2wudjEuTmV0d29ya1JlZhoQLnBvb2wudjEuTmV0d29yaxI5CgZEZWxldGUSHS5wb29sLnYxLkRlbGV0ZU5ldHdvcmtSZXF1ZXN0GhAucG9vbC52MS5OZXR3b3JrEjMKA1NldBIaLnBvb2wudjEuU2V0TmV0d29ya1JlcXVlc3QaEC5wb29sLnYxLk5ldHdvcmtiBnByb3RvMw", [file_pool_v1_common]);
 
 /**
  * A change of a network's settings; absent fields stay unchanged.
@@ -98,6 +98,13 @@ export type SetNetworkRequest = Message<"pool.v1.SetNetworkRequest"> & {
    * @generated from field: pool.v1.AddressRanges open = 13;
    */
   open?: AddressRanges | undefined;
+
+  /**
+   * Changes a private network, or converts a NAT network whose VMs are stopped.
+   *
+   * @generated from field: pool.v1.PrivateNetworkSettings private = 14;
+   */
+  private?: PrivateNetworkSettings | undefined;
 };
 
 /**
@@ -218,6 +225,13 @@ export type CreateNetworkRequest = Message<"pool.v1.CreateNetworkRequest"> & {
    * @generated from field: repeated string open = 13;
    */
   open: string[];
+
+  /**
+   * Makes the network private. Without `subnet`, the pool chooses a /24. `ipv6` may then be `ula`.
+   *
+   * @generated from field: pool.v1.PrivateNetworkSettings private = 14;
+   */
+  private?: PrivateNetworkSettings | undefined;
 };
 
 /**
@@ -456,6 +470,62 @@ export type Network = Message<"pool.v1.Network"> & {
    * @generated from field: uint32 mtu = 22;
    */
   mtu: number;
+
+  /**
+   * The next fields describe a private network; see `PrivateNetworkSettings`.
+   *
+   * @generated from field: bool plain = 23;
+   */
+  plain: boolean;
+
+  /**
+   * `host`, `none` or the name of a network.
+   *
+   * @generated from field: string exit = 24;
+   */
+  exit: string;
+
+  /**
+   * With its prefix length.
+   *
+   * @generated from field: string exit_ip = 25;
+   */
+  exitIp: string;
+
+  /**
+   * Empty if the exit network has no gateway.
+   *
+   * @generated from field: string exit_gateway = 26;
+   */
+  exitGateway: string;
+
+  /**
+   * The preferred host of the router.
+   *
+   * @generated from field: string router_host = 27;
+   */
+  routerHost: string;
+
+  /**
+   * Empty without IPv6.
+   *
+   * @generated from field: string ipv6_prefix = 28;
+   */
+  ipv6Prefix: string;
+
+  /**
+   * Absent unless the network is private.
+   *
+   * @generated from field: pool.v1.NetworkRouter router = 29;
+   */
+  router?: NetworkRouter | undefined;
+
+  /**
+   * The forwards of all NICs on a private or NAT network.
+   *
+   * @generated from field: repeated pool.v1.PortForward forwards = 30;
+   */
+  forwards: PortForward[];
 };
 
 /**
@@ -528,6 +598,20 @@ export type Nic = Message<"pool.v1.Nic"> & {
    * @generated from field: repeated string guest_addresses = 4;
    */
   guestAddresses: string[];
+
+  /**
+   * Absent if the NIC has none.
+   *
+   * @generated from field: pool.v1.NicOptions options = 5;
+   */
+  options?: NicOptions | undefined;
+
+  /**
+   * Only in the result of `VmService.Show`, while the VM runs.
+   *
+   * @generated from field: pool.v1.NicFilterStats filter = 6;
+   */
+  filter?: NicFilterStats | undefined;
 };
 
 /**
@@ -592,6 +676,20 @@ export type NicConfig = Message<"pool.v1.NicConfig"> & {
    * @generated from field: uint32 mtu = 8;
    */
   mtu: number;
+
+  /**
+   * The policy until the first `SetNetworkPolicy`.
+   *
+   * @generated from field: pool.v1.NicPolicy policy = 9;
+   */
+  policy?: NicPolicy | undefined;
+
+  /**
+   * The DNS search domain.
+   *
+   * @generated from field: string domain = 10;
+   */
+  domain: string;
 };
 
 /**
@@ -600,6 +698,341 @@ export type NicConfig = Message<"pool.v1.NicConfig"> & {
  */
 export const NicConfigSchema: GenMessage<NicConfig> = /*@__PURE__*/
   messageDesc(file_pool_v1_network, 11);
+
+/**
+ * @generated from message pool.v1.NicOptions
+ */
+export type NicOptions = Message<"pool.v1.NicOptions"> & {
+  /**
+   * The pool never changes the NIC's address. Requesting an `ip` sets this.
+   *
+   * @generated from field: bool fixed_ip = 1;
+   */
+  fixedIp: boolean;
+
+  /**
+   * A container configures the NIC itself, from its next boot.
+   *
+   * @generated from field: bool manual_ip = 2;
+   */
+  manualIp: boolean;
+
+  /**
+   * Further addresses or subnets that the guest may use.
+   *
+   * @generated from field: repeated string also = 3;
+   */
+  also: string[];
+
+  /**
+   * VLAN IDs or ranges that pass tagged, on a bridge network. Needs an admin.
+   *
+   * @generated from field: repeated string vlans = 4;
+   */
+  vlans: string[];
+
+  /**
+   * `dhcp-server`, `router` or `any-mac`. Needs an admin.
+   *
+   * @generated from field: repeated string allow = 5;
+   */
+  allow: string[];
+
+  /**
+   * Turns the anti-spoofing guard off. Needs an admin.
+   *
+   * @generated from field: bool guard_off = 6;
+   */
+  guardOff: boolean;
+
+  /**
+   * The limit in each direction, or 0 for none.
+   *
+   * @generated from field: uint64 rate_bytes_per_s = 7;
+   */
+  rateBytesPerS: bigint;
+
+  /**
+   * Port forwards such as `tcp/443:8443`, on a private or NAT network.
+   *
+   * @generated from field: repeated string forwards = 8;
+   */
+  forwards: string[];
+
+  /**
+   * Further names of the VM on this network.
+   *
+   * @generated from field: repeated string aliases = 9;
+   */
+  aliases: string[];
+};
+
+/**
+ * Describes the message pool.v1.NicOptions.
+ * Use `create(NicOptionsSchema)` to create a new message.
+ */
+export const NicOptionsSchema: GenMessage<NicOptions> = /*@__PURE__*/
+  messageDesc(file_pool_v1_network, 12);
+
+/**
+ * Counters since the VM started or last migrated.
+ *
+ * @generated from message pool.v1.NicFilterStats
+ */
+export type NicFilterStats = Message<"pool.v1.NicFilterStats"> & {
+  /**
+   * @generated from field: repeated pool.v1.DroppedFrames dropped = 1;
+   */
+  dropped: DroppedFrames[];
+
+  /**
+   * The last packets that the firewall refused, such as `in tcp 10.8.0.7:40112 > 10.8.0.10:22`.
+   *
+   * @generated from field: repeated string refused = 2;
+   */
+  refused: string[];
+
+  /**
+   * The number of tracked connections.
+   *
+   * @generated from field: uint32 connections = 3;
+   */
+  connections: number;
+};
+
+/**
+ * Describes the message pool.v1.NicFilterStats.
+ * Use `create(NicFilterStatsSchema)` to create a new message.
+ */
+export const NicFilterStatsSchema: GenMessage<NicFilterStats> = /*@__PURE__*/
+  messageDesc(file_pool_v1_network, 13);
+
+/**
+ * @generated from message pool.v1.DroppedFrames
+ */
+export type DroppedFrames = Message<"pool.v1.DroppedFrames"> & {
+  /**
+   * @generated from field: string reason = 1;
+   */
+  reason: string;
+
+  /**
+   * @generated from field: uint64 frames = 2;
+   */
+  frames: bigint;
+
+  /**
+   * The setting that would let these frames pass.
+   *
+   * @generated from field: string allowed_by = 3;
+   */
+  allowedBy: string;
+};
+
+/**
+ * Describes the message pool.v1.DroppedFrames.
+ * Use `create(DroppedFramesSchema)` to create a new message.
+ */
+export const DroppedFramesSchema: GenMessage<DroppedFrames> = /*@__PURE__*/
+  messageDesc(file_pool_v1_network, 14);
+
+/**
+ * The settings of a NIC that the VM's process enforces. Without groups, the NIC has no firewall.
+ *
+ * @generated from message pool.v1.NicPolicy
+ */
+export type NicPolicy = Message<"pool.v1.NicPolicy"> & {
+  /**
+   * @generated from field: pool.v1.NicOptions options = 1;
+   */
+  options?: NicOptions | undefined;
+
+  /**
+   * @generated from field: repeated pool.v1.PeerGroup firewall = 2;
+   */
+  firewall: PeerGroup[];
+};
+
+/**
+ * Describes the message pool.v1.NicPolicy.
+ * Use `create(NicPolicySchema)` to create a new message.
+ */
+export const NicPolicySchema: GenMessage<NicPolicy> = /*@__PURE__*/
+  messageDesc(file_pool_v1_network, 15);
+
+/**
+ * The services that are allowed with a set of addresses.
+ *
+ * @generated from message pool.v1.PeerGroup
+ */
+export type PeerGroup = Message<"pool.v1.PeerGroup"> & {
+  /**
+   * @generated from field: repeated string prefixes = 1;
+   */
+  prefixes: string[];
+
+  /**
+   * @generated from field: repeated string inbound = 2;
+   */
+  inbound: string[];
+
+  /**
+   * @generated from field: repeated string outbound = 3;
+   */
+  outbound: string[];
+};
+
+/**
+ * Describes the message pool.v1.PeerGroup.
+ * Use `create(PeerGroupSchema)` to create a new message.
+ */
+export const PeerGroupSchema: GenMessage<PeerGroup> = /*@__PURE__*/
+  messageDesc(file_pool_v1_network, 16);
+
+/**
+ * Absent fields keep their value, or get their default.
+ *
+ * @generated from message pool.v1.PrivateNetworkSettings
+ */
+export type PrivateNetworkSettings = Message<"pool.v1.PrivateNetworkSettings"> & {
+  /**
+   * Leaves WireGuard out.
+   *
+   * @generated from field: optional bool plain = 1;
+   */
+  plain?: boolean | undefined;
+
+  /**
+   * `host` (default), `none`, or the name of a bridge or VLAN network.
+   *
+   * @generated from field: optional string exit = 2;
+   */
+  exit?: string | undefined;
+
+  /**
+   * With `exit`: the router's address on that network, with a prefix length if neither the pool nor a host knows the
+   * subnet. If empty, the pool assigns one.
+   *
+   * @generated from field: string exit_ip = 3;
+   */
+  exitIp: string;
+
+  /**
+   * With `exit`: the router's default gateway, instead of that of the network or the hosts.
+   *
+   * @generated from field: string exit_gateway = 4;
+   */
+  exitGateway: string;
+
+  /**
+   * The host that the router prefers, or empty for none.
+   *
+   * @generated from field: optional string router_host = 5;
+   */
+  routerHost?: string | undefined;
+
+  /**
+   * A /64 that the exit network routes to the router.
+   *
+   * @generated from field: optional string ipv6_prefix = 6;
+   */
+  ipv6Prefix?: string | undefined;
+
+  /**
+   * By default, the largest that the hosts' links carry when the network is created.
+   *
+   * @generated from field: optional uint32 mtu = 7;
+   */
+  mtu?: number | undefined;
+};
+
+/**
+ * Describes the message pool.v1.PrivateNetworkSettings.
+ * Use `create(PrivateNetworkSettingsSchema)` to create a new message.
+ */
+export const PrivateNetworkSettingsSchema: GenMessage<PrivateNetworkSettings> = /*@__PURE__*/
+  messageDesc(file_pool_v1_network, 17);
+
+/**
+ * @generated from message pool.v1.NetworkRouter
+ */
+export type NetworkRouter = Message<"pool.v1.NetworkRouter"> & {
+  /**
+   * @generated from field: string host = 1;
+   */
+  host: string;
+
+  /**
+   * `starting`, `running`, `moving` or `down`.
+   *
+   * @generated from field: string state = 2;
+   */
+  state: string;
+
+  /**
+   * The outside address.
+   *
+   * @generated from field: string address = 3;
+   */
+  address: string;
+
+  /**
+   * The link-local address to which the exit network must route `ipv6_prefix`.
+   *
+   * @generated from field: string ipv6_next_hop = 4;
+   */
+  ipv6NextHop: string;
+
+  /**
+   * @generated from field: string problem = 5;
+   */
+  problem: string;
+};
+
+/**
+ * Describes the message pool.v1.NetworkRouter.
+ * Use `create(NetworkRouterSchema)` to create a new message.
+ */
+export const NetworkRouterSchema: GenMessage<NetworkRouter> = /*@__PURE__*/
+  messageDesc(file_pool_v1_network, 18);
+
+/**
+ * @generated from message pool.v1.PortForward
+ */
+export type PortForward = Message<"pool.v1.PortForward"> & {
+  /**
+   * Such as `tcp/443:8443`.
+   *
+   * @generated from field: string ports = 1;
+   */
+  ports: string;
+
+  /**
+   * @generated from field: string vm = 2;
+   */
+  vm: string;
+
+  /**
+   * The MAC address of the VM's NIC.
+   *
+   * @generated from field: string mac = 3;
+   */
+  mac: string;
+
+  /**
+   * The outside address, if it is known.
+   *
+   * @generated from field: string address = 4;
+   */
+  address: string;
+};
+
+/**
+ * Describes the message pool.v1.PortForward.
+ * Use `create(PortForwardSchema)` to create a new message.
+ */
+export const PortForwardSchema: GenMessage<PortForward> = /*@__PURE__*/
+  messageDesc(file_pool_v1_network, 19);
 
 /**
  * @generated from service pool.v1.NetworkService

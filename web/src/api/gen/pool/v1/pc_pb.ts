@@ -12,7 +12,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file pool/v1/pc.proto.
  */
 export const file_pool_v1_pc: GenFile = /*@__PURE__*/
-  fileDesc("ChBwb29sL3YxL3BjLnByb3RvEgdwb29sLnYxIu4FCgZQY1NwZWMSDwoCb3MYASABKAlIAIgBARIVCghmaXJtd2FyZRgCIAEoCUgBiAEBEhgKC3NlY3VyZV9ib290GAMgASgISAKIAQESEAoDdHBtGAQgASgISAOIAQESDgoGY2Ryb21zGAUgAygJEgwKBGJvb3QYBiADKAkSFAoHZGlzcGxheRgHIAEoCUgEiAEBEhcKCmRpc2tfbW9kZWwYCCABKAlIBYgBARIWCgluaWNfbW9kZWwYCSABKAlIBogBARI0CgtkaXNrX21vZGVscxgKIAMoCzIfLnBvb2wudjEuUGNTcGVjLkRpc2tNb2RlbHNFbnRyeRIyCgpuaWNfbW9kZWxzGAsgAygLMh4ucG9vbC52MS5QY1NwZWMuTmljTW9kZWxzRW50cnkSFQoIdGltZXpvbmUYDCABKAlIB4gBARIZCgxtYWNoaW5lX3R5cGUYDSABKAlICIgBARIbCg5maXJtd2FyZV9pbWFnZRgOIAEoCUgJiAEBEhEKBHV1aWQYDyABKAlICogBARIXCgplZmlfbG9hZGVyGBAgASgJSAuIAQESFwoPZmlybXdhcmVfdm9sdW1lGBEgASgJEhkKDGRpc2tfcHJvZmlsZRgSIAEoCUgMiAEBGjEKD0Rpc2tNb2RlbHNFbnRyeRILCgNrZXkYASABKAkSDQoFdmFsdWUYAiABKAk6AjgBGjAKDk5pY01vZGVsc0VudHJ5EgsKA2tleRgBIAEoCRINCgV2YWx1ZRgCIAEoCToCOAFCBQoDX29zQgsKCV9maXJtd2FyZUIOCgxfc2VjdXJlX2Jvb3RCBgoEX3RwbUIKCghfZGlzcGxheUINCgtfZGlza19tb2RlbEIMCgpfbmljX21vZGVsQgsKCV90aW1lem9uZUIPCg1fbWFjaGluZV90eXBlQhEKD19maXJtd2FyZV9pbWFnZUIHCgVfdXVpZEINCgtfZWZpX2xvYWRlckIPCg1fZGlza19wcm9maWxlInQKCEhvc3RRZW11Eg8KB3ZlcnNpb24YASABKAkSFQoNbWFjaGluZV90eXBlcxgCIAMoCRINCgVzcGljZRgDIAEoCBIUCgdsaWJ0cG1zGAQgASgJSACIAQESDwoHcHJvYmxlbRgFIAEoCUIKCghfbGlidHBtc2IGcHJvdG8z");
+  fileDesc("ChBwb29sL3YxL3BjLnByb3RvEgdwb29sLnYxIpIHCgZQY1NwZWMSDwoCb3MYASABKAlIAIgBARIVCghmaXJtd2FyZRgCIAEoCUgBiAEBEhgKC3NlY3VyZV9ib290GAMgASgISAKIAQESEAoDdHBtGAQgASgISAOIAQESDgoGY2Ryb21zGAUgAygJEgwKBGJvb3QYBiADKAkSFAoHZGlzcGxheRgHIAEoCUgEiAEBEhcKCmRpc2tfbW9kZWwYCCABKAlIBYgBARIWCgluaWNfbW9kZWwYCSABKAlIBogBARI0CgtkaXNrX21vZGVscxgKIAMoCzIfLnBvb2wudjEuUGNTcGVjLkRpc2tNb2RlbHNFbnRyeRIyCgpuaWNfbW9kZWxzGAsgAygLMh4ucG9vbC52MS5QY1NwZWMuTmljTW9kZWxzRW50cnkSFQoIdGltZXpvbmUYDCABKAlIB4gBARIZCgxtYWNoaW5lX3R5cGUYDSABKAlICIgBARIbCg5maXJtd2FyZV9pbWFnZRgOIAEoCUgJiAEBEhEKBHV1aWQYDyABKAlICogBARIXCgplZmlfbG9hZGVyGBAgASgJSAuIAQESFwoPZmlybXdhcmVfdm9sdW1lGBEgASgJEhkKDGRpc2tfcHJvZmlsZRgSIAEoCUgMiAEBEhYKCWNwdV9tb2RlbBgTIAEoCUgNiAEBEhoKDXNlcmlhbF9udW1iZXIYFCABKAlIDogBARIYCgt1cGRhdGVfa2V5cxgVIAEoCEgPiAEBEhYKCW5pY19uYW1lcxgWIAEoCUgQiAEBGjEKD0Rpc2tNb2RlbHNFbnRyeRILCgNrZXkYASABKAkSDQoFdmFsdWUYAiABKAk6AjgBGjAKDk5pY01vZGVsc0VudHJ5EgsKA2tleRgBIAEoCRINCgV2YWx1ZRgCIAEoCToCOAFCBQoDX29zQgsKCV9maXJtd2FyZUIOCgxfc2VjdXJlX2Jvb3RCBgoEX3RwbUIKCghfZGlzcGxheUINCgtfZGlza19tb2RlbEIMCgpfbmljX21vZGVsQgsKCV90aW1lem9uZUIPCg1fbWFjaGluZV90eXBlQhEKD19maXJtd2FyZV9pbWFnZUIHCgVfdXVpZEINCgtfZWZpX2xvYWRlckIPCg1fZGlza19wcm9maWxlQgwKCl9jcHVfbW9kZWxCEAoOX3NlcmlhbF9udW1iZXJCDgoMX3VwZGF0ZV9rZXlzQgwKCl9uaWNfbmFtZXMidAoISG9zdFFlbXUSDwoHdmVyc2lvbhgBIAEoCRIVCg1tYWNoaW5lX3R5cGVzGAIgAygJEg0KBXNwaWNlGAMgASgIEhQKB2xpYnRwbXMYBCABKAlIAIgBARIPCgdwcm9ibGVtGAUgASgJQgoKCF9saWJ0cG1zYgZwcm90bzM");
 
 /**
  * The q35 settings of a VM. In a request, absent fields get their defaults or stay unchanged.
@@ -66,7 +66,7 @@ export type PcSpec = Message<"pool.v1.PcSpec"> & {
   display?: string | undefined;
 
   /**
-   * Model of the disks: virtio, sata, pvscsi or lsi-sas.
+   * Model of the disks: virtio, virtio-scsi, sata, pvscsi or lsi-sas.
    *
    * @generated from field: optional string disk_model = 8;
    */
@@ -141,6 +141,34 @@ export type PcSpec = Message<"pool.v1.PcSpec"> & {
    * @generated from field: optional string disk_profile = 18;
    */
   diskProfile?: string | undefined;
+
+  /**
+   * "host" for the processor family, model and name of the host on which the guest boots; else "qemu64".
+   *
+   * @generated from field: optional string cpu_model = 19;
+   */
+  cpuModel?: string | undefined;
+
+  /**
+   * The serial number in SMBIOS; "uuid" for the system UUID, and empty for none.
+   *
+   * @generated from field: optional string serial_number = 20;
+   */
+  serialNumber?: string | undefined;
+
+  /**
+   * Whether each boot adds the Secure Boot certificates of the firmware image that the VM lacks.
+   *
+   * @generated from field: optional bool update_keys = 21;
+   */
+  updateKeys?: boolean | undefined;
+
+  /**
+   * The names that Linux should give the NICs, in order and separated by commas, such as ens18,enp1s0.
+   *
+   * @generated from field: optional string nic_names = 22;
+   */
+  nicNames?: string | undefined;
 };
 
 /**

@@ -1,1 +1,0 @@
-import{It as e,r as t}from"./ActionButton-BiNbr0yz.js";import{r as n,t as r}from"./jsx-runtime-D5cxsdgm.js";var i=n(e(),1),a=r();function o({children:e,...n}){let[r,o]=i.useState(!1);return a.jsxs(a.Fragment,{children:[a.jsx(t,{...n,onClick:()=>o(!0)}),r&&e(()=>o(!1))]})}export{o as t};

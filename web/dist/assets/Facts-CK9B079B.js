@@ -1,1 +1,0 @@
-import{t as e}from"./jsx-runtime-D5cxsdgm.js";var t=e();function n({facts:e}){return t.jsx(`dl`,{className:`facts`,children:e.filter(([,e])=>e!==``&&e!=null&&e!==!1).map(([e,n])=>t.jsxs(`div`,{style:{display:`contents`},children:[t.jsx(`dt`,{children:e}),t.jsx(`dd`,{children:n})]},e))})}export{n as t};

@@ -1,1 +1,0 @@
-var e=(e,t)=>({...e,run:async(n,r)=>{let i=await e.run(n,r);return t(i),i}}),t=({requestId:e},t)=>({requestId:`${e}-${t}`});export{t as n,e as t};

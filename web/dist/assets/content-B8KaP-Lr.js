@@ -1,1 +1,0 @@
-var e={vm:`VM`,volume:`Volume`,template:`Template`,pool:`Pool state`},t=({content:t,orphaned:n})=>`${e[t]??t}${n?`, not in this pool`:``}`;export{t};

@@ -1,1 +1,0 @@
-var e=4096;function t(t){return Number(t.record?.pagesRemaining??0n)*e}function n(e){let n=Number(e.memoryBytes);return e.outcome===`done`?1e3:n===0||!e.record||e.phase===`queued`?0:e.record.bytesSent>0n||e.record.rounds>0?Math.round(1e3*Math.min(1,Math.max(0,1-t(e)/n))):0}export{n,t as r,e as t};

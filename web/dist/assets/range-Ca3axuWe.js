@@ -1,1 +1,0 @@
-var e=(e,{min:t,max:n})=>/^\d+$/.test(e)&&Number(e)>=t&&Number(e)<=n,t=({min:e,max:t})=>`Enter a whole number from ${e} to ${t}`;export{e as n,t};

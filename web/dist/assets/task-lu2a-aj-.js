@@ -1,1 +1,0 @@
-import{ft as e,rt as t}from"./ActionButton-BiNbr0yz.js";var n={name:`Cancel`,call:`TaskService/Cancel`,role:`operator`,disabledReason:e=>e.state===`running`?``:`The task has ended`,run:async(n,r)=>(await e(t).cancel({meta:r,id:n.id}),{}),command:e=>[`task`,`cancel`,`task-${e.id}`]};export{n as t};

@@ -1,1 +1,0 @@
-import{r as e}from"./jsx-runtime-D5cxsdgm.js";import{It as t}from"./ActionButton-BiNbr0yz.js";var n=e(t(),1),r=0,i=()=>r>0;function a(e){n.useEffect(()=>{if(!e)return;let t=e=>e.preventDefault();return r+=1,window.addEventListener(`beforeunload`,t),()=>{--r,window.removeEventListener(`beforeunload`,t)}},[e])}export{a as n,i as t};

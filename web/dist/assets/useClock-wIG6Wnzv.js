@@ -1,1 +1,0 @@
-import{r as e}from"./jsx-runtime-D5cxsdgm.js";import{It as t,z as n}from"./ActionButton-BiNbr0yz.js";var r=e(t(),1);function i(e){let[t,i]=r.useState(Date.now);return r.useEffect(()=>{let t=setInterval(()=>i(Date.now()),e);return()=>clearInterval(t)},[e]),t+n(e=>e.clockAheadMs)}export{i as t};

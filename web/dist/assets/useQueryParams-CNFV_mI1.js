@@ -1,1 +1,0 @@
-import{Ft as e}from"./ActionButton-BiNbr0yz.js";function t(){let[t,n]=e();return[t,(e,t)=>{let r=new URLSearchParams(globalThis.location.search);t?r.set(e,t):r.delete(e),n(r,{replace:!0})},()=>n({},{replace:!0})]}export{t};
