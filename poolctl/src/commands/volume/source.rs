@@ -132,7 +132,7 @@ pub fn sparse_pieces(
     Extent { offset, mut data, .. }: Extent,
 ) -> impl Iterator<Item = VolumePiece> {
     Vec::from_iter(runs(&data)).into_iter().map(move |run| VolumePiece {
-        disk: disk as u32,
+        disk: Some(disk as u32),
         offset: offset + run.start as u64,
         data: if run.len() == data.len() { std::mem::take(&mut data) } else { data[run].to_vec() },
         ..VolumePiece::default()

@@ -378,7 +378,7 @@ pub(crate) async fn forward_and_write<T>(
 
 /// Returns the offset just past the end of a chunk.
 pub(super) fn end_of(piece: &VolumePiece) -> u64 {
-    piece.offset.saturating_add(piece.zero_bytes.max(piece.data.len() as u64))
+    piece.offset.saturating_add(piece.zero_bytes().max(piece.data.len() as u64))
 }
 
 /// Sends the header and all chunks, but not the end marker.

@@ -47,7 +47,7 @@ impl Writers {
 
     /// Queues a piece for its disk.
     pub async fn write(&mut self, piece: VolumePiece) -> Result<(), Status> {
-        let Writer { machine, progress, call } = self.get(piece.disk as usize)?;
+        let Writer { machine, progress, call } = self.get(piece.disk() as usize)?;
         progress.reached(end_of(&piece));
         let Call { pieces, result } = call.get_or_insert_with(|| {
             let (machine, (pieces, queue)) = (machine.clone(), mpsc::channel(CHUNK_QUEUE_LEN));

@@ -52,7 +52,7 @@ pub async fn write(
     let volume = &content.0;
     let write = |piece: VolumePiece| async move {
         let (offset, len) =
-            (piece.offset, if piece.data.is_empty() { piece.zero_bytes } else { piece.data.len() as u64 });
+            (piece.offset, if piece.data.is_empty() { piece.zero_bytes() } else { piece.data.len() as u64 });
         let whole = offset.is_multiple_of(512) && len.is_multiple_of(512) && piece.data.len() <= CHUNK_BYTES;
         if !whole || offset.checked_add(len).is_none_or(|end| end > volume.size_bytes()) {
             return Err(Status::invalid_argument(format!(

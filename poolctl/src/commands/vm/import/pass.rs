@@ -86,8 +86,14 @@ impl Pass {
 
     fn write(&mut self, disk: usize, Extent { offset, len, data }: Extent) -> Result<(), Failure> {
         let (data, zero_bytes) =
-            if images::runs(&data).next().is_none() { (Vec::new(), len) } else { (data, 0) };
-        self.send(Step::Piece(VolumePiece { disk: disk as u32, offset, data, zero_bytes, damaged: false }))
+            if images::runs(&data).next().is_none() { (Vec::new(), Some(len)) } else { (data, None) };
+        self.send(Step::Piece(VolumePiece {
+            disk: Some(disk as u32),
+            offset,
+            data,
+            zero_bytes,
+            damaged: false,
+        }))
     }
 
     /// Makes the writes so far durable, and records a checkpoint.
