@@ -64,7 +64,7 @@ pub use folder::{Folder, LocalFolder, open_image};
 pub use names::{conversion_for, format_of};
 pub use new_file::NewFile;
 pub use qcow2::{Identity, identity};
-pub use sequential::{DiskStream, Extent, NbdDisk, Pipe, Vma, is_nbd_uri};
+pub use sequential::{Chunk, ChunkAssembler, DiskStream, Extent, NbdDisk, Pipe, Vma, is_nbd_uri};
 pub use source::{Format, Layout, Source, Step, join};
 pub use sparse::runs;
 pub use stream::VmdkStream;

@@ -1,5 +1,6 @@
 //! Sources that are read once from start to end: pipes, NBD exports and Proxmox backups.
 
+mod chunks;
 mod extents;
 mod nbd;
 mod pipe;
@@ -7,6 +8,7 @@ mod pipe;
 mod tests;
 mod vma;
 
+pub use chunks::{Chunk, ChunkAssembler};
 pub use extents::{DiskStream, Extent};
 pub use nbd::{NbdDisk, is_nbd_uri};
 pub use pipe::Pipe;

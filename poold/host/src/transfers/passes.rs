@@ -4,6 +4,7 @@ use super::exports::{CHUNK_QUEUE_LEN, VolumeTransfers, broken};
 use super::imports::next_message;
 use super::writer::Writers;
 use crate::supervisor::Machine;
+use images::{Chunk, ChunkAssembler};
 use pool_state::{
     Outcome, Rejection,
     command::{ImportedDisk, VmCommand},
@@ -19,7 +20,6 @@ use poold_core::{
 };
 use proto::{
     VmId, VolumeId,
-    limits::COMPARED_CHUNK_BYTES,
     v1::{
         self, BeginImportPass, ChunkHash, UpdateImportRequest, UpdateImportResponse, VolumeReadRequest,
         update_import_request::Step,
@@ -190,25 +190,17 @@ async fn send_hashes(machine: &Machine, volume: VolumeId, responder: &Responder)
     let request =
         VolumeReadRequest { volume_id: volume.0, skip_damaged: true, ..VolumeReadRequest::default() };
     let mut pieces = machine.volume_read(request).await.map_err(|error| broken(&error))?;
-    let hash = |(offset, data, is_damaged): (u64, Vec<u8>, bool)| {
+    let hash = |Chunk { offset, data, is_damaged }| {
         let blake3 = if is_damaged { Vec::new() } else { blake3::hash(&data).as_bytes().to_vec() };
         (is_damaged || data.iter().any(|byte| *byte != 0)).then_some(ChunkHash { offset, blake3 })
     };
-    let (mut chunk, mut hashes) = (None, Vec::new());
+    let (mut chunks, mut hashes) = (ChunkAssembler::default(), Vec::new());
     while let Some(piece) = pieces.message().await? {
-        for (at, sector) in (piece.offset..).step_by(512).zip(piece.data.chunks(512)) {
-            let within = (at % COMPARED_CHUNK_BYTES as u64) as usize;
-            let offset = at - within as u64;
-            hashes.extend(chunk.take_if(|(other, _, _)| *other != offset).and_then(hash));
-            let (_, data, is_damaged) =
-                chunk.get_or_insert_with(|| (offset, vec![0; COMPARED_CHUNK_BYTES], false));
-            data[within..][..sector.len()].copy_from_slice(sector);
-            *is_damaged |= piece.damaged;
-        }
+        hashes.extend(chunks.add(piece.offset, &piece.data, piece.damaged).into_iter().filter_map(hash));
         if hashes.len() >= HASHES_MAX {
             respond(responder, std::mem::take(&mut hashes), false).await?;
         }
     }
-    hashes.extend(chunk.and_then(hash));
+    hashes.extend(chunks.finish().and_then(hash));
     respond(responder, hashes, true).await
 }

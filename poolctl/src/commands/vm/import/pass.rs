@@ -8,7 +8,7 @@ use crate::{
     progress::Upload,
     session::Session,
 };
-use images::{Extent, ImageError};
+use images::{Chunk, ChunkAssembler, Extent, ImageError};
 use proto::{
     limits::{COMPARED_CHUNK_BYTES, volume_bytes},
     v1::{
@@ -122,7 +122,7 @@ impl Pass {
     /// Reads a whole disk, and writes the chunks in which its volume differs.
     pub fn compare(&mut self, disk: usize, DiskFile { path, stream }: DiskFile) -> Result<(), Failure> {
         self.send(Step::HashDisk(disk as u32))?;
-        let (size, mut chunk, mut end) = (stream.size.unwrap_or(0), None, 0);
+        let (size, mut chunks, mut end) = (stream.size.unwrap_or(0), ChunkAssembler::default(), 0);
         let mut comparison = Comparison {
             disk,
             volume_bytes: volume_bytes(size),
@@ -141,28 +141,20 @@ impl Pass {
                 }
                 extent => extent.map_err(|error| refusal(&path, &error, error.remedy(&path)))?,
             };
-            let (mut at, mut rest) = (extent.offset, &extent.data[..]);
-            while !rest.is_empty() {
-                let within = (at % COMPARED_CHUNK_BYTES as u64) as usize;
-                let (offset, len) = (at - within as u64, rest.len().min(COMPARED_CHUNK_BYTES - within));
-                if let Some(complete) = chunk.take_if(|(other, _)| *other != offset) {
-                    self.update_chunk(&mut comparison, complete)?;
-                }
-                let (_, data) = chunk.get_or_insert_with(|| (offset, vec![0; COMPARED_CHUNK_BYTES]));
-                data[within..][..len].copy_from_slice(&rest[..len]);
-                (at, rest) = (at + len as u64, &rest[len..]);
+            for chunk in chunks.add(extent.offset, &extent.data, false) {
+                self.update_chunk(&mut comparison, chunk)?;
             }
             end = extent.end();
             bar.sent(end);
         }
-        chunk.map_or(Ok(()), |last| self.update_chunk(&mut comparison, last))?;
+        chunks.finish().map_or(Ok(()), |last| self.update_chunk(&mut comparison, last))?;
         self.advance(&mut comparison, u64::MAX).map(drop)
     }
 
     fn update_chunk(
         &mut self,
         comparison: &mut Comparison,
-        (offset, mut data): (u64, Vec<u8>),
+        Chunk { offset, mut data, .. }: Chunk,
     ) -> Result<(), Failure> {
         let stored = self.advance(comparison, offset)?;
         if stored.as_ref().is_some_and(|hash| hash == blake3::hash(&data).as_bytes()) {
