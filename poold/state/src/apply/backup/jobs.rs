@@ -64,7 +64,7 @@ impl Change<'_> {
     pub(super) fn check_source(&self, source: BackupSource) -> Result<(), Rejection> {
         self.state.source_name(source)?;
         match source {
-            BackupSource::Vm(vm) => self.state.check_not_temporary(vm),
+            BackupSource::Vm(vm) => self.state.check_not_provisional(vm),
             BackupSource::Volume(id) => {
                 let volume = self.state.volume(id)?;
                 if volume.is_being_filled() {

@@ -108,7 +108,7 @@ impl PoolState {
             );
         }
         if let Some(old) = options.replace.and_then(|old| self.vms.get(&old)) {
-            self.check_not_temporary(old.id)?;
+            self.check_not_provisional(old.id)?;
             if old.is_suspended() && !self.replaces_lost(options) {
                 return Err(VmRejection::Suspended { vm: old.name.clone() }.into());
             }
@@ -120,7 +120,7 @@ impl PoolState {
     }
 
     /// Checks that a VM does not belong to a test restore, or to an unfinished restore or import.
-    pub(crate) fn check_not_temporary(&self, vm: VmId) -> Result<(), Rejection> {
+    pub(crate) fn check_not_provisional(&self, vm: VmId) -> Result<(), Rejection> {
         self.check_not_importing(vm)?;
         let Some(&task) = self.temporary_vms.get(&vm) else { return Ok(()) };
         Err(BackupRejection::Busy { object: format!("vm {}", self.vm(vm)?.name), task }.into())

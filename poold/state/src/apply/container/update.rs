@@ -124,7 +124,7 @@ impl Change<'_> {
     /// Validates an update as far as is possible without its new disks, and starts its task.
     fn begin_update(&mut self, update: ContainerUpdate, origin: Option<SnapshotId>) -> Applied {
         let vm = self.state.vm(update.vm)?;
-        self.state.check_not_temporary(vm.id)?;
+        self.state.check_not_provisional(vm.id)?;
         if let Some((task, _)) = self.state.container_updates().find(|(_, other)| other.vm == vm.id) {
             return Err(ContainerRejection::Updating { vm: update.name, task }.into());
         }

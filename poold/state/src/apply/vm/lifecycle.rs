@@ -92,7 +92,7 @@ impl Change<'_> {
         if self.state.is_shut_down() {
             return Err(ClusterRejection::PoolShutDown.into());
         }
-        self.state.check_not_temporary(id)?;
+        self.state.check_not_provisional(id)?;
         if !vm.spec.has_boot_source() {
             return Err(Rejection::VmWithoutKernel { vm: vm.name.clone() });
         }

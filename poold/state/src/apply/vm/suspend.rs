@@ -25,8 +25,8 @@ use types::{
 const QEMU_STATE_BYTES: u64 = 256 << 20;
 
 impl PoolState {
-    /// Checks that a volume is neither saved memory nor a disk of a suspended VM, whose content must not change.
-    pub(crate) fn check_not_suspended_on(&self, id: VolumeId) -> Result<(), Rejection> {
+    /// Checks that a volume is neither saved memory nor a disk of a VM that is suspended or being imported.
+    pub(crate) fn check_content_may_change(&self, id: VolumeId) -> Result<(), Rejection> {
         self.check_no_memory(id)?;
         let volume = self.volume(id)?;
         // Like saved memory, the checkpoint of an import depends on the volume's content.

@@ -22,7 +22,7 @@ impl Change<'_> {
         self.check_no_transfer_session(id)?;
         self.check_not_rewriting(id)?;
         self.check_not_template_disk(id)?;
-        self.state.check_not_suspended_on(id)?;
+        self.state.check_content_may_change(id)?;
         let volume = self.state.volume(id)?;
         let serving_host = self.state.host(host)?;
         check_up(serving_host)?;

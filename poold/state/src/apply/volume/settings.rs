@@ -45,7 +45,7 @@ impl Change<'_> {
     pub(crate) fn resize_volume(&mut self, id: VolumeId, size: ByteCount) -> Applied {
         check_size(size)?;
         self.check_not_template_disk(id)?;
-        self.state.check_not_suspended_on(id)?;
+        self.state.check_content_may_change(id)?;
         let volume = self.volume_mut(id)?;
         if size < volume.size {
             let (name, from) = (volume.name.clone(), volume.size);

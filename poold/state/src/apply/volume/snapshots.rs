@@ -164,7 +164,7 @@ impl Change<'_> {
         self.check_not_served(volume)?;
         self.check_no_vm_runs_on(self.state.volume(volume)?)?;
         self.check_not_in_vm_snapshot(volume)?;
-        self.state.check_not_suspended_on(volume)?;
+        self.state.check_content_may_change(volume)?;
         if let Some(vm) = self.state.volume(volume)?.attached_to {
             self.record_vm_revert(vm, id.0)?;
         }
