@@ -36,7 +36,9 @@ mod write;
 pub use contents::PackageError;
 pub use excerpts::{Inspection, inspect};
 pub use package::{OpenDisk, Package};
-pub use plan::{Network, Options, Plan, PlanError, PlannedDisk, PlannedGroup, PlannedVm, TakenNames};
+pub use plan::{
+    Network, Options, Plan, PlanError, PlannedDisk, PlannedGroup, PlannedVm, TakenNames, nic_names,
+};
 pub use platform::Platform;
 pub use read::parse;
 pub use write::{Hardware, write};

@@ -121,13 +121,12 @@ impl PlannedVm {
             .iter()
             .zip(&self.macs)
             .filter(|(nic, mac)| nic.model != self.platform.nic_model && !mac.is_empty());
-        let names = Vec::from_iter(self.nics.iter().map(|nic| nic.name.as_str())).join(",");
         PcSpec {
             os: pc.os.clone().or_else(|| native.is_linux.then(|| GuestOs::Linux.to_string())),
             tpm: Some(native.has_tpm),
             serial_number: native.serial_number.clone(),
             nic_models: models.filter_map(|(nic, mac)| Some((mac.clone(), nic.model?.to_string()))).collect(),
-            nic_names: Some(names.trim_end_matches(',').to_owned()),
+            nic_names: Some(nic_names(self.nics.iter().map(|nic| nic.name.as_str()))),
             ..pc
         }
     }
@@ -315,6 +314,11 @@ fn vm_names(
 fn mapped_network<'a>(theirs: &str, nets: &'a [Network]) -> Option<&'a str> {
     let named = nets.iter().find(|net| net.theirs.as_deref() == Some(theirs));
     named.or_else(|| nets.iter().find(|net| net.theirs.is_none())).map(|net| net.ours.as_str())
+}
+
+/// Returns the value of `PcSpec.nic_names` for NICs with these names, which may be empty.
+pub fn nic_names<'a>(names: impl Iterator<Item = &'a str>) -> String {
+    Vec::from_iter(names).join(",").trim_end_matches(',').to_owned()
 }
 
 fn check_networks(appliance: &Appliance, nets: &[Network]) -> Result<(), PlanError> {

@@ -34,7 +34,7 @@ pub fn file_failure(path: &Path, error: &ImageError) -> Failure {
         | ImageError::NotWritten { .. } => Exit::Usage,
         _ => Exit::Failed,
     };
-    Failure::new(exit, "BAD_FILE", format!("file {}", path.display()), cause).with_remedy(error.remedy(path))
+    Failure { exit, ..refusal(path, cause, error.remedy(path)) }
 }
 
 /// Returns the failure for a source that can't be imported.

@@ -236,12 +236,7 @@ impl VmPlan {
             timezone,
             nic_model: nics.first().and_then(|nic| nic.model.clone()).or(origin.nic_model.clone()),
             nic_models: models.collect(),
-            nic_names: Some(
-                Vec::from_iter(nics.iter().map(|nic| nic.name.as_str()))
-                    .join(",")
-                    .trim_end_matches(',')
-                    .to_owned(),
-            ),
+            nic_names: Some(ovf::nic_names(nics.iter().map(|nic| nic.name.as_str()))),
             ..origin
         });
         if let Some(spec) = vm.spec.as_mut().filter(|spec| spec.machine.is_some()) {
