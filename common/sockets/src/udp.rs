@@ -13,6 +13,7 @@ use std::io::{self, IoSliceMut};
 use std::net::{SocketAddr, UdpSocket};
 use std::os::fd::AsRawFd as _;
 use std::pin::Pin;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, ready};
 use std::time::Instant;
@@ -31,10 +32,15 @@ const BULK_BYTES_MIN: usize = 12_000;
 /// its thread from other work.
 const RECEIVES_MAX: usize = 8;
 
+/// Bytes that a socket sends without receiving, before it waits for the runtime's next poll for I/O. A busy tokio thread
+/// polls only after 61 tasks, in which quinn sends a whole window. On an overloaded host, that takes longer than the
+/// idle timeout, while the peer's acknowledgements lie unread.
+const UNANSWERED_BYTES_MAX: usize = 1 << 20;
+
 /// The reason why quinn's last transmit was refused.
 #[derive(Debug, Clone, Copy)]
 enum Blocked {
-    /// The socket's send buffer is full.
+    /// The socket's send buffer is full, or it has sent [`UNANSWERED_BYTES_MAX`].
     Full,
     /// The pacer delays the transmit until this time.
     Until(Instant),
@@ -58,6 +64,7 @@ pub struct QuicSocket {
     pacing: Pacing,
     sender: Mutex<Sender>,
     inbox: Mutex<Inbox>,
+    unanswered_bytes: AtomicUsize,
     paths: Option<Mutex<Paths>>,
 }
 
@@ -71,6 +78,7 @@ impl QuicSocket {
             pacing,
             sender: Mutex::default(),
             inbox: Mutex::new(Inbox::new()),
+            unanswered_bytes: AtomicUsize::new(0),
             paths: Paths::new(paths).map(Mutex::new),
         })
     }
@@ -84,6 +92,10 @@ impl QuicSocket {
     }
 
     fn send(&self, sender: &mut Sender, transmit: &Transmit<'_>) -> Result<(), Blocked> {
+        if self.unanswered_bytes.load(Ordering::Relaxed) >= UNANSWERED_BYTES_MAX {
+            self.unanswered_bytes.store(0, Ordering::Relaxed);
+            return Err(Blocked::Full);
+        }
         let bytes = transmit.contents.len();
         let packet_bytes = transmit.segment_size.unwrap_or(bytes);
         if bytes >= BULK_BYTES_MIN || bytes > packet_bytes {
@@ -95,6 +107,7 @@ impl QuicSocket {
             let admitted = pacer.admit(Instant::now(), bytes, &mut sender.slot, || self.queued_bytes());
             admitted.map_err(Blocked::Until)?;
         }
+        self.unanswered_bytes.fetch_add(bytes, Ordering::Relaxed);
         let Some(paths) = self.paths().map(|paths| paths.choose(transmit.destination.ip(), Instant::now()))
         else {
             return self.send_fragments(sender, transmit);
@@ -170,6 +183,7 @@ impl AsyncUdpSocket for QuicSocket {
             let count =
                 slots.map_while(|(buffer, meta)| inbox.take(buffer).map(|taken| *meta = taken)).count();
             if count > 0 {
+                self.unanswered_bytes.store(0, Ordering::Relaxed);
                 if let Some(mut paths) = self.paths() {
                     meta[..count].iter_mut().for_each(|packet| paths.received(packet, Instant::now()));
                 }
@@ -269,6 +283,28 @@ mod tests {
         let mut buffers: Vec<_> = space.chunks_mut(PACKET).map(IoSliceMut::new).collect();
         assert_eq!(poll_fn(|cx| theirs.poll_recv(cx, &mut buffers, &mut meta)).await.unwrap(), 3);
         assert_eq!(meta.map(|it| it.len), [PACKET, PACKET, PACKET, 0]);
+    }
+
+    #[tokio::test]
+    async fn a_sender_that_never_runs_out_of_data_still_receives() {
+        static SENT: AtomicUsize = AtomicUsize::new(0);
+        let (ours, theirs) = (socket(Pacing::default()), socket(Pacing::default()));
+        theirs.try_send(&transmit(&ours, &[0x41; 40], 40)).unwrap();
+        let (sender, mut poller) = (ours.clone(), ours.clone().create_io_poller());
+        // Like quinn's connection driver, send 20 packets and then yield to other tasks.
+        tokio::spawn(poll_fn(move |cx| {
+            for _ in 0..20 {
+                ready!(poller.as_mut().poll_writable(cx)).unwrap();
+                if sender.try_send(&transmit(&theirs, &[0x42; PACKET], PACKET)).is_ok() {
+                    SENT.fetch_add(PACKET, Ordering::Relaxed);
+                }
+            }
+            cx.waker().wake_by_ref();
+            Poll::<()>::Pending
+        }));
+        receive(&ours, 40).await;
+        let sent = SENT.load(Ordering::Relaxed);
+        assert!(sent < 2 << 20, "{sent} bytes were sent before the acknowledgement was read");
     }
 
     #[tokio::test]
