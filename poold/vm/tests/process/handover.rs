@@ -1,8 +1,12 @@
 //! The handover of the probe guest between two real processes, before any commit.
 
 use crate::migration::{MIGRATION, Pair, wait_phase};
-use crate::support::until;
+use crate::support::PATIENCE;
 use proto::v1;
+use std::time::{Duration, Instant};
+
+/// Pause between offers. After a second without one, the source waits for a commit.
+const OFFER_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Migrates a guest that verifies its memory, and checks that it continues in the same volume epoch. Returns the record,
 /// and the guest's output on the target.
@@ -15,8 +19,11 @@ async fn hand_over(pair: &Pair, outgoing: v1::StartOutgoingRequest) -> (v1::Migr
     pair.target.client.clone().offer_handover(offer.clone()).await.unwrap();
     pair.source.client.clone().start_outgoing(outgoing).await.unwrap();
     // The target refuses further offers once it has the guest.
-    until("the release", || async { pair.target.client.clone().offer_handover(offer.clone()).await.err() })
-        .await;
+    let start = Instant::now();
+    while pair.target.client.clone().offer_handover(offer.clone()).await.is_ok() {
+        assert!(start.elapsed() < PATIENCE, "the source has not released the guest");
+        tokio::time::sleep(OFFER_INTERVAL).await;
+    }
     let before = pair.source.console().await;
 
     // A late cancellation must not resume the source.
