@@ -42,7 +42,10 @@ pub fn tools_of(name: &str) -> &'static str {
         "busybox" | "nginx" | "postgres" | "services" => "umoci skopeo",
         "systemd" => "umoci skopeo mmdebstrap mke2fs",
         "small-kernel" => "make flex bison bc xz /usr/include/libelf.h",
-        "debian" | "installer" | "kubernetes" => "mmdebstrap mke2fs sfdisk mcopy xorriso dpkg-scanpackages",
+        "debian" | "installer" | "kubernetes" => {
+            "mmdebstrap mke2fs sfdisk mcopy xorriso dpkg-scanpackages bsdtar"
+        }
+        "iperf" => "bsdtar",
         _ => "",
     }
 }
