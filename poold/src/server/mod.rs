@@ -56,6 +56,9 @@ use tower::util::MapRequestLayer;
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// Maximum size of an HTTP/2 frame from a client. Larger frames make uploads cheaper, but each connection may buffer one.
+const FRAME_BYTES_MAX: u32 = 64 << 10;
+
 /// Maximum number of streams per connection. A daemon has only a handful of calls and watches open at a time.
 const STREAMS_MAX: u32 = 256;
 
@@ -182,6 +185,7 @@ pub fn spawn(options: ServerOptions, shutdown: CancellationToken) -> Result<Runn
     let connections = Connections::new(CONNECTIONS_MAX);
     let others = incoming::on_other_links(consensus.clone(), connections.clone());
     let server = Server::builder()
+        .max_frame_size(FRAME_BYTES_MAX)
         .accept_http1(true)
         .layer(note_requests(&connections))
         .layer(JsonLayer)

@@ -55,6 +55,9 @@ use vm::{Process, StartupResources, TapInbox, devices::nics};
 /// Worker threads of the async runtime that handles requests. vCPUs, volumes and migrations have their own threads.
 const WORKER_THREADS: usize = 2;
 
+/// Maximum size of an HTTP/2 frame from the daemon. Each frame of imported data costs system calls on both sides.
+const FRAME_BYTES_MAX: u32 = 256 << 10;
+
 /// Time allowed for sending the last replies at exit. Streams that are still open afterwards are cut.
 const GOODBYE_TIMEOUT: Duration = Duration::from_millis(300);
 
@@ -178,6 +181,7 @@ async fn serve(
     let socket = directory.listen()?;
     let (over, is_over) = oneshot::channel::<()>();
     let server = tonic::transport::Server::builder()
+        .max_frame_size(FRAME_BYTES_MAX)
         .add_service(MachineServer::new(service).max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX))
         .serve_with_incoming_shutdown(UnixListenerStream::new(socket), async {
             // Shut the server down when the sender fires or is dropped.

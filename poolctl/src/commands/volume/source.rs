@@ -20,6 +20,9 @@ use std::{
 };
 use tokio::sync::mpsc;
 
+/// Maximum size of an imported piece. For a buffer of twice this size, each process on the way maps and clears new memory.
+const PIECE_BYTES_MAX: usize = 256 << 10;
+
 /// Converts an error from the image file at `path` to a command failure that suggests a remedy.
 pub fn file_failure(path: &Path, error: &ImageError) -> Failure {
     let mut cause = error.to_string();
@@ -131,7 +134,10 @@ pub fn sparse_pieces(
     disk: usize,
     Extent { offset, mut data, .. }: Extent,
 ) -> impl Iterator<Item = VolumePiece> {
-    Vec::from_iter(runs(&data)).into_iter().map(move |run| VolumePiece {
+    let ranges = runs(&data).flat_map(|run| {
+        run.clone().step_by(PIECE_BYTES_MAX).map(move |start| start..run.end.min(start + PIECE_BYTES_MAX))
+    });
+    Vec::from_iter(ranges).into_iter().map(move |run| VolumePiece {
         disk: Some(disk as u32),
         offset: offset + run.start as u64,
         data: if run.len() == data.len() { std::mem::take(&mut data) } else { data[run].to_vec() },

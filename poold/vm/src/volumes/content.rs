@@ -66,7 +66,19 @@ pub async fn write(
         };
         written.map_err(|error| failed("write", offset, error))
     };
-    pieces.try_for_each_concurrent(PIECES_MAX, write).await?;
+    // Small pieces share the memory of `PIECES_MAX` whole chunks.
+    let memory = &tokio::sync::Semaphore::new(PIECES_MAX * CHUNK_BYTES);
+    let admit = |piece: VolumePiece| async move {
+        let bytes = piece.data.len().clamp(CHUNK_BYTES / 4, CHUNK_BYTES);
+        Ok((memory.acquire_many(bytes as u32).await, piece))
+    };
+    pieces
+        .and_then(admit)
+        .try_for_each_concurrent(
+            None,
+            |(permit, piece)| async move { write(piece).await.map(|()| drop(permit)) },
+        )
+        .await?;
     volume.flush().await.map_err(|error| failed("flush", 0, error))
 }
 
