@@ -5,7 +5,7 @@ use crate::support::PATIENCE;
 use proto::v1;
 use std::time::{Duration, Instant};
 
-/// Pause between offers. After a second without one, the source waits for a commit.
+/// Interval between offers. After a second without one, the source waits for a commit.
 const OFFER_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Migrates a guest that verifies its memory, and checks that it continues in the same volume epoch. Returns the record,
@@ -19,10 +19,11 @@ async fn hand_over(pair: &Pair, outgoing: v1::StartOutgoingRequest) -> (v1::Migr
     pair.target.client.clone().offer_handover(offer.clone()).await.unwrap();
     pair.source.client.clone().start_outgoing(outgoing).await.unwrap();
     // The target refuses further offers once it has the guest.
-    let start = Instant::now();
+    let (start, mut renewals) = (Instant::now(), tokio::time::interval(OFFER_INTERVAL));
+    renewals.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     while pair.target.client.clone().offer_handover(offer.clone()).await.is_ok() {
         assert!(start.elapsed() < PATIENCE, "the source has not released the guest");
-        tokio::time::sleep(OFFER_INTERVAL).await;
+        renewals.tick().await;
     }
     let before = pair.source.console().await;
 
