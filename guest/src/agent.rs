@@ -157,7 +157,7 @@ impl<'a> Agent<'a> {
         }
         let exit_code = (status.process == ProcessState::Exited).then(|| status.exit_code.unwrap_or(0));
         self.calls.log.advance(now, exit_code);
-        self.calls.publish(status, self.supervisor.init());
+        self.calls.publish(now, status, self.supervisor.init());
         self.calls.advance(now, &mut self.port);
     }
 }

@@ -21,6 +21,9 @@ const SESSIONS_MAX: usize = 64;
 const WAITING_MAX: usize = 1024;
 const WAITING_BYTES_MAX: usize = 4 << 20;
 
+/// A process that has been restarted repeatedly accepts sessions only after this time, since they would end with it.
+const PROBATION: Duration = Duration::from_secs(1);
+
 type Answer = (Response, Vec<u8>);
 
 pub struct Calls<'a> {
@@ -34,6 +37,8 @@ pub struct Calls<'a> {
     waiting: Vec<Call>,
     /// The container's first process, while it runs.
     init: Option<Pid>,
+    /// The end of that process's [`PROBATION`].
+    probation_end: Option<Instant>,
     status: Status,
     is_status_delivered: bool,
 }
@@ -57,15 +62,19 @@ impl<'a> Calls<'a> {
             sessions,
             waiting,
             init: None,
+            probation_end: None,
             status,
             is_status_delivered: false,
         }
     }
 
-    pub fn publish(&mut self, status: Status, init: Option<Pid>) {
-        self.init = init;
+    pub fn publish(&mut self, now: Instant, status: Status, init: Option<Pid>) {
+        if std::mem::replace(&mut self.init, init) != init {
+            self.probation_end = (init.is_some() && status.restarts > 1).then(|| now + PROBATION);
+        }
+        self.probation_end.take_if(|end| now >= *end);
         let is_needed = match status.process {
-            ProcessState::Running => !self.sessions.is_empty(),
+            ProcessState::Running => !self.sessions.is_empty() || self.probation_end.is_some(),
             other => other == ProcessState::Restarting,
         };
         if let Some(mut standby) = self.standby.take_if(|_| !is_needed)
@@ -92,6 +101,7 @@ impl<'a> Calls<'a> {
 
     pub fn watch<'w>(&'w self, wait: &mut Wait<'w>, port: &Port) {
         self.log.watch(wait);
+        wait.until(self.probation_end);
         self.sessions.values().for_each(|session| session.watch(wait));
         if !port.is_congested() {
             wait.until(self.waiting.iter().map(|call| call.deadline));
@@ -206,7 +216,7 @@ impl<'a> Calls<'a> {
     /// Returns the process whose namespaces a new session enters.
     fn entrance(&mut self) -> anyhow::Result<Option<Pid>> {
         if self.status.process != ProcessState::Restarting {
-            return Ok(self.init);
+            return Ok(self.init.filter(|_| self.probation_end.is_none()));
         }
         match &mut self.standby {
             Some(standby) => standby.init(),
@@ -227,7 +237,7 @@ impl<'a> Calls<'a> {
                     &format!("the container has {SESSIONS_MAX} open sessions: end one"),
                 );
             }
-            (None, ProcessState::Starting | ProcessState::Restarting) => {
+            (None, ProcessState::Starting | ProcessState::Restarting | ProcessState::Running) => {
                 return refuse(Refusal::Starting, "the container is still starting");
             }
             (None, _) => {

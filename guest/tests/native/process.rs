@@ -122,6 +122,23 @@ fn exec_repairs_a_container_that_waits_for_its_restart() {
 }
 
 #[test]
+fn exec_enters_a_process_that_kept_crashing_only_after_it_has_run_for_a_second() {
+    let line = "echo >>/data/runs; [ $(wc -l </data/runs) = 3 ] && exec sleep 1000";
+    let disks = Disks::new("");
+    let mut guest = disks.boot(&Settings { restart: RestartPolicy::OnFailure, ..script(line) });
+    let running = guest.until(|status| status.process == ProcessState::Running && status.restarts == 2);
+    // Both start times are in ticks of 10 ms.
+    let exec = shell("started() { cut -d' ' -f22 /proc/$1/stat; }; echo $(($(started $$) - $(started 1)))");
+    let has_started = (0..1000).any(|_| {
+        guest.call(Request::Status { known: Some(running.clone()), wait_ms: 20 }, &[]);
+        guest.call(Request::Start { session: "age".into(), exec: exec.clone() }, &[]).0 == Response::Done
+    });
+    assert!(has_started);
+    let age = String::from_utf8(guest.collect("age".into()).1).unwrap();
+    assert!(age.trim().parse::<u32>().unwrap() >= 99, "{age}");
+}
+
+#[test]
 fn a_manual_nic_is_left_to_the_container() {
     let disks = Disks::new("echo own > etc/resolv.conf");
     disks.host("printf '%s\n' 'interface server' 'lease_file leases' 'pidfile pid' > udhcpd.conf");
