@@ -41,7 +41,7 @@ const UNANSWERED_BYTES_MAX: usize = 1 << 20;
 #[derive(Debug, Clone, Copy)]
 enum Blocked {
     /// The socket's send buffer is full, or it has sent [`UNANSWERED_BYTES_MAX`].
-    Full,
+    UntilWritable,
     /// The pacer delays the transmit until this time.
     Until(Instant),
 }
@@ -94,7 +94,7 @@ impl QuicSocket {
     fn send(&self, sender: &mut Sender, transmit: &Transmit<'_>) -> Result<(), Blocked> {
         if self.unanswered_bytes.load(Ordering::Relaxed) >= UNANSWERED_BYTES_MAX {
             self.unanswered_bytes.store(0, Ordering::Relaxed);
-            return Err(Blocked::Full);
+            return Err(Blocked::UntilWritable);
         }
         let bytes = transmit.contents.len();
         let packet_bytes = transmit.segment_size.unwrap_or(bytes);
@@ -132,7 +132,7 @@ impl QuicSocket {
             let part = Transmit { contents, segment_size: Some(stride), ..*transmit };
             // The only error is a full send buffer. After the first call it is packet loss, like any other failure.
             if self.state.send(self.socket.get_ref().into(), &part).is_err() {
-                return if call == 0 { Err(Blocked::Full) } else { Ok(()) };
+                return if call == 0 { Err(Blocked::UntilWritable) } else { Ok(()) };
             }
         }
         Ok(())
@@ -224,7 +224,7 @@ impl UdpPoller for Poller {
         let Self { socket, writable, timer } = self.get_mut();
         let blocked = socket.sender().blocked;
         match blocked {
-            Some(Blocked::Full) => writable.poll(socket.socket.get_ref(), cx),
+            Some(Blocked::UntilWritable) => writable.poll(socket.socket.get_ref(), cx),
             Some(Blocked::Until(time)) => timer.poll_until(time, cx),
             None => {
                 // Cancel a wait that is left because another connection has sent since.
