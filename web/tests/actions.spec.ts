@@ -2,6 +2,7 @@ import { afterAll, beforeAll, describe, expect, test, vi } from "vitest";
 import { access } from "./actions/access.ts";
 import { appliances } from "./actions/appliances.ts";
 import { backups } from "./actions/backups.ts";
+import { descriptors } from "./actions/descriptors.ts";
 import { failures, hosts } from "./actions/hosts.ts";
 import { monitoring } from "./actions/monitoring.ts";
 import { q35 } from "./actions/q35.ts";
@@ -47,6 +48,7 @@ describe.runIf(CONTROL)("against real daemons", () => {
   vms();
   q35();
   appliances();
+  descriptors();
   access();
   failures();
 

@@ -100,6 +100,12 @@ pub enum PackageError {
         /// Error from the image reader.
         source: ImageError,
     },
+    /// A Proxmox backup can't be read.
+    #[error(transparent)]
+    Backup(ImageError),
+    /// An upload lacks the content of a disk that its native descriptor calls `key`.
+    #[error("disk {key}: {cause}")]
+    Unmapped { key: String, cause: String },
     /// An I/O error occurred while accessing the appliance's files.
     #[error(transparent)]
     Io(#[from] io::Error),
@@ -111,7 +117,7 @@ impl PackageError {
     pub fn remedy(&self, path: &Path) -> String {
         let sentence = match self {
             Self::NotAppliance | Self::Descriptors(0) => {
-                "`poolctl vm import` also reads .conf, .vma, .vmx and libvirt XML files; import a disk by itself with `poolctl volume import`"
+                ".conf, .vma, .vmx and libvirt XML files can also be imported; import a disk by itself with `poolctl volume import`"
             }
             Self::NotArchive => {
                 "choose the .ova file, or use `poolctl vm import`, which finds the disks beside the descriptor"
@@ -134,6 +140,12 @@ impl PackageError {
             Self::Outside(_) => "copy the file beside the descriptor, and correct its ovf:href",
             Self::TooManyChunks(_) => "join them with cat",
             Self::Disk { name, source } => return source.remedy(&path.with_file_name(name)),
+            Self::Backup(source) => return source.remedy(path),
+            Self::Unmapped { key, .. } => {
+                return format!(
+                    "choose its file together with the descriptor, or use `poolctl vm import --disk {key}=IMAGE`"
+                );
+            }
             Self::Io(_) => "",
         };
         sentence.to_owned()
@@ -220,20 +232,25 @@ fn check_is_text(file: &impl FileExt, len: u64) -> Result<(), PackageError> {
     if first == Some(&b'<') { Ok(()) } else { Err(PackageError::NotAppliance) }
 }
 
+/// Checks that the members of an archive of `len` bytes are complete, and indexes them by name.
+pub fn index_members(members: Vec<Member>, len: u64) -> Result<BTreeMap<String, Member>, PackageError> {
+    for member in &members {
+        let (name, has) = (sanitized(&member.name), len.saturating_sub(member.start));
+        if member.is_sparse {
+            return Err(PackageError::Sparse(name));
+        }
+        if has < member.len {
+            return Err(PackageError::CutOff { name, has, expected: member.len });
+        }
+    }
+    // Of several archive members with the same name, keep the last, as tar does when it unpacks them.
+    Ok(members.into_iter().map(|it| (it.name.clone(), it)).collect())
+}
+
 impl FileLocation {
     /// Indexes an archive's members and finds its descriptor.
     fn of_archive(members: Vec<Member>, len: u64) -> Result<(Self, Member), PackageError> {
-        for member in &members {
-            let (name, has) = (sanitized(&member.name), len.saturating_sub(member.start));
-            if member.is_sparse {
-                return Err(PackageError::Sparse(name));
-            }
-            if has < member.len {
-                return Err(PackageError::CutOff { name, has, expected: member.len });
-            }
-        }
-        // Of several archive members with the same name, keep the last, as tar does when it unpacks them.
-        let members: BTreeMap<String, Member> = members.into_iter().map(|it| (it.name.clone(), it)).collect();
+        let members = index_members(members, len)?;
         let descriptors: Vec<&Member> = members.values().filter(|it| has_extension(it, "ovf")).collect();
         let [descriptor] = descriptors[..] else { return Err(PackageError::Descriptors(descriptors.len())) };
         let descriptor = descriptor.clone();

@@ -1,8 +1,8 @@
 //! Inspects an archive of which only excerpts are at hand, so that a browser can show an appliance before it uploads it.
 
 use crate::{
-    Appliance,
-    contents::{Contents, PackageError},
+    PackageError,
+    upload::{Description, describe},
 };
 use std::{cell::OnceCell, collections::BTreeMap, io, ops::Range, os::unix::fs::FileExt};
 
@@ -11,8 +11,8 @@ use std::{cell::OnceCell, collections::BTreeMap, io, ops::Range, os::unix::fs::F
 pub enum Inspection {
     /// More data is needed: the caller must add this byte range of the archive to the excerpts and inspect them again.
     Needs(Range<u64>),
-    /// All files of the appliance are present at their full length. Their content is not checked.
-    Complete(Appliance),
+    /// The excerpts are sufficient.
+    Done(Description),
 }
 
 /// Inspects an archive of `len` bytes. `excerpts` holds the available parts, keyed by offset.
@@ -21,10 +21,10 @@ pub enum Inspection {
 /// Fails if the file is not an appliance or the appliance is incomplete.
 pub fn inspect(len: u64, excerpts: BTreeMap<u64, Vec<u8>>) -> Result<Inspection, PackageError> {
     let archive = Excerpts { len, parts: excerpts, missing: OnceCell::new() };
-    let contents = Contents::read(&archive, len, None);
+    let description = describe(&archive, len);
     match archive.missing.into_inner() {
         Some(range) => Ok(Inspection::Needs(range)),
-        None => Ok(Inspection::Complete(contents?.appliance)),
+        None => description.map(Inspection::Done),
     }
 }
 

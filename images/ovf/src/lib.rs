@@ -31,6 +31,7 @@ mod references;
 mod tests;
 mod text;
 mod units;
+pub mod upload;
 mod write;
 
 pub use contents::PackageError;

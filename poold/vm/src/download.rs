@@ -13,9 +13,8 @@ use anyhow::Context as _;
 use catalogue::checksums::Checksum;
 use catalogue::confined::{Inside, Order, PullOrder, write_piece};
 use catalogue::{Fetcher, FilePart, RemoteFile, System};
-use images::{Format, LocalFolder, Source, Step, open_image, runs};
+use images::{DiskStream, Extent, Format, ImageError, LocalFolder, Pipe, Source, open_image, runs};
 use oci::Progress;
-use ovf::{OpenDisk, Package};
 use std::io::Write;
 use std::os::fd::AsFd as _;
 use std::os::unix::net::UnixStream;
@@ -49,6 +48,7 @@ pub fn run(directory: &Path, confined: &ConfineArguments) -> anyhow::Result<()> 
         Order::Pull(order) => pull(&fetcher, &inside, views.own(), &order),
         Order::Read(file) => read(&inside, &views.own().join(file)),
         Order::ReadAppliance(file) => read_appliance(&inside, &views.own().join(file)),
+        Order::DecompressHead(file) => decompress_head(&views.own().join(file)),
     };
     if let Err(error) = made {
         inside.failed(format!("{error:#}")).context("report the failure to the daemon")?;
@@ -136,15 +136,14 @@ fn read(inside: &Inside, path: &Path) -> anyhow::Result<()> {
 fn read_appliance(inside: &Inside, path: &Path) -> anyhow::Result<()> {
     // Drop the source chain of a `PackageError`, because its message already includes the cause.
     let flat = |error: ovf::PackageError| anyhow::anyhow!("{error}");
-    let package = Package::open_archive(path).map_err(flat)?;
-    let (disks, warnings) = package.open_disks(&mut |_, _| {}).map_err(flat)?;
+    let (disks, warnings) = ovf::upload::open_disks(path).map_err(flat)?;
     inside.opened_appliance(disks.iter().map(|disk| disk.size_bytes).collect(), warnings)?;
-    for OpenDisk { source, size_bytes, .. } in disks {
-        match source {
-            Some(source) => write_disk(source)?,
-            None => write_piece(&mut std::io::stdout(), size_bytes, &[])?,
-        }
-    }
+    disks.into_iter().try_for_each(|disk| write_extents(disk.size_bytes, disk.extents))
+}
+
+/// Sends the first decompressed bytes of a file to the daemon.
+fn decompress_head(path: &Path) -> anyhow::Result<()> {
+    write_piece(&mut std::io::stdout(), 0, Pipe::open(open_image(path)?, None)?.head())?;
     Ok(std::io::stdout().flush()?)
 }
 
@@ -178,20 +177,18 @@ fn fetch(
 }
 
 /// Writes the disk to the standard output.
-fn write_disk(mut source: Source) -> anyhow::Result<()> {
+fn write_disk(source: Source) -> anyhow::Result<()> {
+    write_extents(source.size(), DiskStream::from(source))
+}
+
+fn write_extents(size: u64, extents: impl Iterator<Item = Result<Extent, ImageError>>) -> anyhow::Result<()> {
     let mut daemon = std::io::stdout().lock();
-    let mut buffer = vec![0; PIECE_BYTES];
-    loop {
-        match source.next(&mut buffer)? {
-            Step::Data { offset, len } => {
-                for run in runs(&buffer[..len]) {
-                    write_piece(&mut daemon, offset + run.start as u64, &buffer[run])?;
-                }
-            }
-            Step::Zeros { .. } => {}
-            Step::End => break,
+    for extent in extents {
+        let Extent { offset, data, .. } = extent?;
+        for run in runs(&data) {
+            write_piece(&mut daemon, offset + run.start as u64, &data[run])?;
         }
     }
-    write_piece(&mut daemon, source.size(), &[])?;
+    write_piece(&mut daemon, size, &[])?;
     Ok(daemon.flush()?)
 }

@@ -4,13 +4,7 @@ use anyhow::{Context as _, Result, ensure};
 use std::process::Command;
 use tests::{Accelerator, Output, Pool, binaries::workspace_dir, in_turn, wait::PATIENCE};
 
-const FILES: &str = r#"mkdir vm; cp "$SAMPLES"/* vm; cd vm; cp /usr/share/OVMF/OVMF_VARS_4M.fd vars.raw
-    head -c 2M /dev/urandom > root.raw; head -c 3M /dev/urandom > data.raw; truncate -s 4M data.raw
-    qemu-img convert -O qcow2 root.raw root.qcow2
-    qemu-img convert -O vmdk -o subformat=twoGbMaxExtentSparse root.raw root.vmdk
-    qemu-img convert -O vmdk -o subformat=monolithicFlat data.raw data.vmdk
-    python3 vma.py 100.conf scsi0=root.raw efidisk0=vars.raw virtio1=data.raw > a.vma; gzip -k a.vma
-    poolctl net create lan --bridge br0"#;
+const FILES: &str = r#"sh "$SAMPLES/make-sources.sh"; poolctl net create lan --bridge br0"#;
 
 /// Runs a script in the pool's directory. `same VOLUME FILE` compares the two, and no temporary file can be created.
 fn shell(pool: &Pool, script: &str) -> Result<Output> {

@@ -1,13 +1,13 @@
 import { END, header, padded } from "./tar.ts";
 
-const isDescriptor = (file: File): boolean => /\.ovf$/i.test(file.name);
-
-/** Presents an .ovf file and the files beside it as one archive, without reading them. An .ova file stays as it is. */
+/** Presents a descriptor and the files beside it as one archive, without reading them. An .ova or .vma file stays as it is. */
 export function pack(files: readonly File[]): File {
-  const [descriptor, second] = files.filter(isDescriptor);
+  const named = (pattern: RegExp): File[] => files.filter(file => pattern.test(file.name));
+  const ovf = named(/\.ovf$/i);
+  const [descriptor, second] = ovf.length > 0 ? ovf : named(/\.(conf|vmx|xml)$/i);
   if (!descriptor && files[0] && files.length === 1) return files[0];
   if (!descriptor || second)
-    throw new Error("Choose one .ova file, or one .ovf file together with its disks and manifest.");
+    throw new Error("Choose one .ova or .vma file, or one descriptor together with its disks.");
   // A fixed order and time let an interrupted upload resume.
   const others = files
     .filter(file => file !== descriptor)

@@ -29,6 +29,8 @@ pub enum Order {
     Read(String),
     /// Read all disks of the appliance file with this name, which is in the sandboxed process's directory.
     ReadAppliance(String),
+    /// Decompress the start of the file with this name, and send it as one piece.
+    DecompressHead(String),
     /// Pass on a file from a web server unchanged.
     Stream(RemoteFile),
     /// Download a container image.
@@ -75,6 +77,7 @@ impl Inside {
             }
             DaemonReply::Uploaded { file } => Ok(Order::Read(file)),
             DaemonReply::UploadedAppliance { file } => Ok(Order::ReadAppliance(file)),
+            DaemonReply::CompressedHead { file } => Ok(Order::DecompressHead(file)),
             DaemonReply::RemoteFile(file) => Ok(Order::Stream(file)),
             DaemonReply::Pull(order) => Ok(Order::Pull(order)),
             reply => Err(unexpected(&reply)),

@@ -38,6 +38,8 @@ pub enum Work<'a> {
     Read { file: &'a str },
     /// Read an appliance archive in the sandboxed process's directory. The process gets no network connection.
     ReadAppliance { file: &'a str },
+    /// Decompress the start of a file in that directory, also without a network connection.
+    DecompressHead { file: &'a str },
     /// Pass on a file from a web server unchanged.
     Stream { file: &'a RemoteFile, dial: &'a dyn Dial },
     /// Download a container image.
@@ -66,6 +68,7 @@ pub fn serve(
                 Work::Stream { file, .. } => DaemonReply::RemoteFile((*file).clone()),
                 Work::Pull { order, .. } => DaemonReply::Pull((*order).clone()),
                 Work::Unpack(order) => DaemonReply::Unpack((*order).clone()),
+                Work::DecompressHead { file } => DaemonReply::CompressedHead { file: (*file).to_owned() },
                 Work::Read { file } => DaemonReply::Uploaded { file: (*file).to_owned() },
                 Work::ReadAppliance { file } => DaemonReply::UploadedAppliance { file: (*file).to_owned() },
             },

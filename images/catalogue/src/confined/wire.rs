@@ -71,6 +71,10 @@ pub enum DaemonReply {
     UploadedAppliance {
         file: String,
     },
+    /// The start of a compressed file is in the process's directory.
+    CompressedHead {
+        file: String,
+    },
     /// Tells the download process to pass on a file from a web server unchanged.
     RemoteFile(RemoteFile),
     Pull(PullOrder),

@@ -37,19 +37,20 @@ impl Pipe {
     /// # Errors
     /// Fails if the first bytes can't be read.
     pub fn open(input: impl Read + Send + 'static, format: Option<Format>) -> Result<Self, ImageError> {
-        let is_declared_raw = format == Some(Format::Raw);
-        let peek = |mut rest: Box<dyn Read + Send>| {
-            read_up_to(&mut rest, HEAD_BYTES).map(|head| Self {
-                head: Cursor::new(head),
-                rest,
-                is_declared_raw,
-            })
-        };
-        let pipe = peek(Box::new(input))?;
-        match CompressionFormat::of(pipe.head()).filter(|_| !is_declared_raw) {
-            Some(packing) => peek(Box::new(Unpacker::of_stream(pipe, packing)?)),
+        let pipe = Self { is_declared_raw: format == Some(Format::Raw), ..Self::uncompressed(input)? };
+        match CompressionFormat::of(pipe.head()).filter(|_| !pipe.is_declared_raw) {
+            Some(packing) => Self::uncompressed(Unpacker::of_stream(pipe, packing)?),
             None => Ok(pipe),
         }
+    }
+
+    /// Like [`open`](Self::open), but never runs a decompressor.
+    ///
+    /// # Errors
+    /// Fails if the first bytes can't be read.
+    pub fn uncompressed(mut input: impl Read + Send + 'static) -> Result<Self, ImageError> {
+        let head = Cursor::new(read_up_to(&mut input, HEAD_BYTES)?);
+        Ok(Self { head, rest: Box::new(input), is_declared_raw: false })
     }
 
     /// Returns the first [`HEAD_BYTES`].

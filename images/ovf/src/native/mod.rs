@@ -1,6 +1,7 @@
-//! Reads the descriptors in which Proxmox VE, VMware and libvirt keep a VM. No reader opens a file.
+//! Reads the descriptors in which Proxmox VE, VMware and libvirt keep a VM. Only [`files`] opens a file.
 
 mod draft;
+pub mod files;
 mod libvirt;
 mod proxmox;
 #[cfg(test)]
@@ -8,7 +9,7 @@ mod tests;
 mod vmx;
 
 use crate::{
-    Appliance, OvfError, TEXT_BYTES_MAX,
+    Appliance, Machine, OvfError, TEXT_BYTES_MAX,
     text::{decode_windows_1252, decoded},
 };
 use draft::Draft;
@@ -24,6 +25,18 @@ pub enum Dialect {
 fn text_of(bytes: &[u8]) -> String {
     let text = decoded(bytes).unwrap_or_else(|_| decode_windows_1252(bytes));
     text.trim_end_matches(['\0', '\x1a']).replace("\r\n", "\n").replace('\r', "\n")
+}
+
+/// The warning for a VM that [loses its hardware](Machine::use_builtin_machine).
+pub const WITHOUT_QEMU: &str = "no host has QEMU, so the VM gets the built-in machine with virtio devices, and without its UUID, NIC names, tags and notes";
+
+impl Machine {
+    /// Drops the settings that need the q35 machine.
+    pub fn use_builtin_machine(&mut self) {
+        self.native = None;
+        self.disks.retain(|disk| !disk.is_firmware);
+        self.disks.iter_mut().for_each(|disk| disk.model = None);
+    }
 }
 
 impl Dialect {

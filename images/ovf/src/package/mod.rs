@@ -57,7 +57,7 @@ impl Package {
     ///
     /// # Errors
     /// Fails if the file is not an appliance archive or the appliance is incomplete.
-    pub fn open_archive(path: &Path) -> Result<Self, PackageError> {
+    pub(crate) fn open_archive(path: &Path) -> Result<Self, PackageError> {
         Self::read(path, None)
     }
 

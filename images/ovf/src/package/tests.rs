@@ -1,6 +1,7 @@
 //! Tests of appliance packages, both as directories and as archives.
 
 use super::*;
+use crate::upload::{Description, describe_decompressed};
 use crate::{Inspection, inspect};
 use std::collections::BTreeMap;
 
@@ -201,7 +202,10 @@ fn excerpts_of_an_archive_give_the_same_verdict_without_its_disks() {
                     let data = archive[range.start as usize..range.end as usize].to_vec();
                     assert!(!data.ends_with(&[7]) && excerpts.insert(range.start, data).is_none());
                 }
-                Inspection::Complete(appliance) => return Ok::<_, PackageError>(appliance),
+                Inspection::Done(Description::Complete(appliance)) => return Ok(appliance),
+                Inspection::Done(Description::Compressed(packing, _)) => {
+                    return describe_decompressed(packing, Vec::new());
+                }
             }
         }
     };

@@ -80,6 +80,10 @@ pub(super) enum Subject {
     Appliance {
         file: String,
     },
+    /// The start of a compressed appliance in the process's directory.
+    CompressedHead {
+        file: String,
+    },
     /// A container image in a registry.
     Pull {
         order: PullOrder,
@@ -101,6 +105,7 @@ impl Subject {
             Self::Remote { file, resolver } => Work::Stream { file, dial: resolver },
             Self::Uploaded { file } => Work::Read { file },
             Self::Appliance { file } => Work::ReadAppliance { file },
+            Self::CompressedHead { file } => Work::DecompressHead { file },
             Self::Pull { order, resolver } => Work::Pull { order, dial: resolver },
             Self::Unpack { order, .. } => Work::Unpack(order),
         }
@@ -212,6 +217,17 @@ impl Downloads {
     /// Fails if the process can't be started.
     pub fn read_appliance(&self, upload: &CompleteUpload) -> Result<Download, Status> {
         self.read_folder(upload.folder(), APPLIANCE, Subject::Appliance { file: upload.file().to_owned() })
+    }
+
+    /// Returns the first decompressed bytes of an upload. Blocks.
+    ///
+    /// # Errors
+    /// Fails if they are damaged.
+    pub fn decompress_head(&self, upload: &CompleteUpload) -> Result<Vec<u8>, Status> {
+        let subject = Subject::CompressedHead { file: upload.file().to_owned() };
+        let mut reader = self.read_folder(upload.folder(), APPLIANCE, subject)?;
+        let mut output = reader.disk.take().ok_or_else(|| reader.failed(ENDED))?;
+        read_piece(&mut output).map(|piece| piece.data).map_err(|error| reader.why(&error))
     }
 
     pub(super) fn read_folder(

@@ -40,7 +40,7 @@ export async function open(file: File): Promise<Appliance> {
     sent += needs?.length ?? 0;
     if (!needs?.length || sent > EXCERPT_BYTES_MAX)
       throw new ConnectError(
-        "The OVF descriptor is too large for the browser. Use “poolctl vm import”.",
+        "The descriptor is too large for the browser. Use “poolctl vm import”.",
         Code.InvalidArgument,
       );
     const start = Number(needs.offset);

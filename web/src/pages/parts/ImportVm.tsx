@@ -117,12 +117,11 @@ export default function ImportVm({ onClose }: { onClose: () => void }) {
       >
         <div className="body">
           <p>
-            Import an appliance from VMware, VirtualBox or another hypervisor: an .ova file, or an .ovf file
-            together with its disks and manifest.
+            Choose an appliance (.ova), a Proxmox backup (.vma), or a descriptor (.ovf, .vmx, .conf or libvirt
+            .xml) together with its disks and other files.
           </p>
           <p>
-            Import VMs from Proxmox (.conf, .vma), VMware (.vmx) and libvirt with{" "}
-            <code>poolctl vm import</code>.
+            To copy a VM while it runs, use <code>poolctl vm import --warm</code>.
           </p>
           <UploadField multiple onChange={choose} />
           <FaultText fault={fault} />

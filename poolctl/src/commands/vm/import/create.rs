@@ -2,7 +2,7 @@
 
 use super::{
     arguments::ImportArguments,
-    origin::{Content, Origin, archived_name, in_thread},
+    origin::{Content, Origin, in_thread},
     plan::{self, VmPlan},
 };
 use crate::{
@@ -20,7 +20,10 @@ use crate::{
     progress::Upload,
     session::Session,
 };
-use ovf::TakenNames;
+use ovf::{
+    TakenNames,
+    native::{WITHOUT_QEMU, files},
+};
 use proto::{
     Feature,
     v1::{
@@ -40,13 +43,8 @@ pub async fn at_once(
     let edited = VmPlan::read(&origin, arguments).await?;
     check(&origin, arguments, session).await?;
     if edited.is_none() && !matches!(origin.content, Content::Package(_)) && !has_qemu(session).await? {
-        warning(
-            "no host has QEMU, so the VM gets the built-in machine with virtio devices, and without its UUID, NIC names, tags and notes",
-        );
-        let machine = &mut origin.appliance.machines[0];
-        machine.native = None;
-        machine.disks.retain(|disk| !disk.is_firmware);
-        machine.disks.iter_mut().for_each(|disk| disk.model = None);
+        warning(WITHOUT_QEMU);
+        origin.appliance.machines[0].use_builtin_machine();
     }
     let (disks, origin) = in_thread(move || {
         origin.check_disks()?;
@@ -151,7 +149,7 @@ fn send_content(mut origin: Origin, disks: Vec<DiskFile>, sink: &PartSink) -> Re
                 .enumerate()
                 .filter(|(_, it)| !origin.mapped.contains_key(&it.key));
             let indices = BTreeMap::from_iter(
-                disks.filter_map(|(index, it)| Some((archive.device(&archived_name(it))?.0, index))),
+                disks.filter_map(|(index, it)| Some((files::device(it, archive).ok()?.0, index))),
             );
             let bar = Upload::new(archive.progress().1);
             while sink.is_open()

@@ -7,7 +7,6 @@
 
 mod arguments;
 mod create;
-mod folder;
 mod origin;
 mod pass;
 mod plan;

@@ -1,15 +1,18 @@
 //! Opens the source of an import, whatever its kind, and its disks.
 
-use super::{folder, remote::Hypervisor};
+use super::remote::Hypervisor;
 use crate::{
-    commands::volume::source::{DiskFile, Image, file_failure, refusal},
+    commands::volume::source::{DiskFile, Image, file_failure, open_file, refusal},
     failure::{Exit, Failure},
     input::{self, spawn_reader},
     output::warning,
     progress::Upload,
 };
-use images::{DiskStream, Format, Pipe, Vma};
-use ovf::{Appliance, Disk, OpenDisk, Package, PackageError, TEXT_BYTES_MAX, native::Dialect};
+use images::{DiskStream, Folder as _, Format, LocalFolder, Pipe, Vma};
+use ovf::{
+    Appliance, Disk, OpenDisk, Package, PackageError, TEXT_BYTES_MAX,
+    native::{Dialect, files},
+};
 use std::{
     collections::BTreeMap,
     io::Read as _,
@@ -57,17 +60,13 @@ fn package_failure(path: &Path, error: impl Into<PackageError>) -> Failure {
     refusal(path, &error, error.remedy(path))
 }
 
-/// Returns the name of a disk in a Proxmox backup.
-pub fn archived_name(disk: &Disk) -> String {
-    format!("drive-{}", disk.key)
-}
-
 fn read(path: &Path) -> Result<(Appliance, Content), Failure> {
     let stem = path.file_stem().unwrap_or_default().to_string_lossy();
     let name = if stem.starts_with(char::is_alphabetic) { stem.into_owned() } else { format!("vm{stem}") };
-    let parse = |dialect: Dialect, text: &[u8]| {
-        dialect.parse(text, &name).map_err(|error| refusal(path, error, "change that on the platform or in the descriptor, or import the disks with `poolctl volume import`"))
-    };
+    let remedy =
+        "change that on the platform or in the descriptor, or import the disks with `poolctl volume import`";
+    let invalid = |error| refusal(path, error, remedy);
+    let parse = |dialect: Dialect, text: &[u8]| dialect.parse(text, &name).map_err(invalid);
     if let Some(address) = path.to_str().filter(|it| it.starts_with("ssh://")) {
         let mut hypervisor = Box::new(Hypervisor::connect(address)?);
         let (dialect, text) = hypervisor.describe()?;
@@ -80,13 +79,7 @@ fn read(path: &Path) -> Result<(Appliance, Content), Failure> {
     }
     if pipe.head().starts_with(Vma::MAGIC) {
         let archive = Box::new(Vma::open(pipe).map_err(|error| file_failure(path, &error))?);
-        let missing = || refusal(path, "it has no configuration of a VM", "unpack it with `vma extract`");
-        let mut appliance =
-            parse(Dialect::Proxmox, archive.files.get("qemu-server.conf").ok_or_else(missing)?)?;
-        appliance.machines[0]
-            .others
-            .extend(archive.files.get("qemu-server.fw").map(|_| "firewall rules".to_owned()));
-        return Ok((appliance, Content::Archive(archive)));
+        return Ok((files::describe_backup(&archive, &name).map_err(invalid)?, Content::Archive(archive)));
     }
     let is_conf = path.extension().is_some_and(|it| it == "conf") && !pipe.head().is_empty();
     let Some(dialect) = Dialect::of(pipe.head()).or(is_conf.then_some(Dialect::Proxmox)) else {
@@ -140,32 +133,23 @@ impl Origin {
 
     /// Returns the reasons why disks need a `--disk` option.
     pub fn obstacles(&self) -> Vec<Failure> {
-        let unmapped = || self.disks().iter().filter(|disk| !self.mapped.contains_key(&disk.key));
-        let found = |disk| folder::find(&self.path, disk).map(|(_, name, _)| name);
-        let mut users = BTreeMap::new();
-        let mut obstacle = |disk| match &self.content {
-            Content::Archive(archive) if archive.device(&archived_name(disk)).is_none() => {
-                Some("the backup does not include it".to_owned())
+        let unmapped = self.disks().iter().filter(|disk| !self.mapped.contains_key(&disk.key));
+        let folder = LocalFolder::of(&self.path);
+        let obstacles = match &self.content {
+            Content::Archive(archive) => files::obstacles(unmapped, |disk| files::device(disk, archive)),
+            Content::Folder => {
+                files::obstacles(unmapped, |disk| files::locate(disk, |name| folder.open_within(name)))
             }
-            Content::Folder => match found(disk) {
-                Ok(name) => users
-                    .insert(name, &disk.key)
-                    .map(|other| format!("its file has the same name as that of {other}")),
-                Err(error) => Some(format!(
-                    "can't open {:?} in the descriptor's directory: {error}",
-                    folder::name_of(disk)
-                )),
-            },
-            _ => None,
+            Content::Remote(_) => files::obstacles(unmapped, |disk| Ok(disk.key.clone())),
+            Content::Package(_) => return Vec::new(),
         };
-        let mut failures = Vec::from_iter(unmapped().filter_map(|disk| {
-            let (key, cause) = (&disk.key, disk.obstacle.map(str::to_owned).or_else(|| obstacle(disk))?);
+        let mut failures = Vec::from_iter(obstacles.into_iter().map(|(Disk { key, .. }, cause)| {
             let remedy =
                 format!("name its content with `--disk {key}=IMAGE`, or omit it with `--disk {key}=`");
-            Some(refusal(&self.path, format!("disk {key}: {cause}"), remedy))
+            refusal(&self.path, format!("disk {key}: {cause}"), remedy)
         }));
         let count = self.disks().iter().filter(|disk| !disk.is_firmware).count();
-        if !matches!(self.content, Content::Package(_)) && !(1..=ovf::DISKS_MAX).contains(&count) {
+        if !(1..=ovf::DISKS_MAX).contains(&count) {
             let remedy = if count == 0 {
                 "check that it is complete, or use `poolctl vm create`"
             } else {
@@ -203,20 +187,24 @@ impl Origin {
                     .map_err(|error| refusal(image, &error, error.remedy(image)))
             }
             (None, Content::Archive(archive)) => {
-                let size = archive.device(&archived_name(disk)).map_or(0, |(_, size)| size);
+                let size = files::device(disk, archive).map_or(0, |(_, size)| size);
                 Ok(DiskFile { path: path.clone(), stream: DiskStream::empty(size) })
             }
             (None, Content::Remote(hypervisor)) => hypervisor.open_stopped(disk),
-            (None, _) => folder::open(path, disk).map_err(|error| {
-                refusal(
-                    path,
-                    format!("disk {}: {error}", disk.key),
-                    error.remedy(&path.with_file_name(folder::name_of(disk))),
-                )
-            }),
+            (None, _) => open_beside(path, disk),
         };
         appliance.machines[0].disks.iter().map(open).collect()
     }
+}
+
+/// Opens a disk in the directory of its descriptor.
+fn open_beside(descriptor: &Path, disk: &Disk) -> Result<DiskFile, Failure> {
+    let path = |name: &str| descriptor.with_file_name(name);
+    let read = |file, name: &str, format| open_file(file, &path(name), format);
+    let (name, source) = files::open(disk, &LocalFolder::of(descriptor), read).map_err(|error| {
+        refusal(descriptor, format!("disk {}: {error}", disk.key), error.remedy(&path(files::name_of(disk))))
+    })?;
+    Ok(DiskFile::new(path(&name), source))
 }
 
 /// Verifies an appliance against its manifest, and opens its disks.

@@ -1,15 +1,19 @@
-//! Imports appliances (OVA) uploaded from a browser, with the same parsing and planning code as `poolctl vm import`.
+//! Imports VMs that are uploaded from a browser, with the same parsing and planning code as `poolctl vm import`.
 //!
-//! The daemon parses the archive's headers and the descriptor. A sandboxed process reads the manifest and the disks.
+//! The daemon parses the archive's headers and the descriptor. A sandboxed process decompresses, and reads the manifest and the disks.
 
 use futures::StreamExt as _;
-use ovf::{Appliance, Inspection, Network, Options, Package, PackageError, Plan, PlannedVm, TakenNames};
+use ovf::{
+    Appliance, Inspection, Network, Options, PackageError, Plan, PlannedVm, TakenNames,
+    native::WITHOUT_QEMU,
+    upload::{Description, describe, describe_decompressed},
+};
 use pool_state::PoolState;
 use poold_core::{
     auth::Principal,
     status::{detailed, found},
 };
-use poold_host::transfers::{CompleteUpload, Downloads, ImportedVm, ImportedVms, VolumeTransfers};
+use poold_host::transfers::{CompleteUpload, Downloads, ImportedVm, ImportedVms, Uploads, VolumeTransfers};
 use proto::{
     ByteCount,
     v1::{
@@ -17,7 +21,7 @@ use proto::{
         ImportApplianceRequest, ImportVolumeHeader, ReadApplianceRequest, ReadApplianceResponse,
     },
 };
-use std::{path::Path, pin::pin};
+use std::{fs::File, path::Path, pin::pin};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status};
 
@@ -41,9 +45,46 @@ async fn reading<T: Send + 'static>(
     result.map_err(|error| refused(file, &error.remedy(Path::new(file)), &error.to_string()))
 }
 
+/// Returns the appliance of a description. The start of a compressed file reaches the sandbox as an upload of its own.
+async fn complete(
+    copies: &VolumeTransfers,
+    uploads: &Uploads,
+    file: &str,
+    description: Description,
+) -> Result<Appliance, Status> {
+    let (packing, head) = match description {
+        Description::Complete(appliance) => return Ok(appliance),
+        Description::Compressed(packing, head) => (packing, head),
+    };
+    let (id, uploads, launch) =
+        (format!("head-{:016x}", rand::random::<u64>()), uploads.clone(), copies.supervisor.launch());
+    let decompress = move || {
+        let upload = uploads.add(&id, head.len() as u64, 0, &head).and_then(|_| uploads.lock_complete(&id));
+        let upload = upload.map_err(|error| super::refused(&id, &error))?;
+        let head = Downloads { launch, folder: upload.folder().to_owned() }.decompress_head(&upload);
+        upload.remove();
+        head
+    };
+    let head = reading(file, move || Ok(decompress())).await??;
+    reading(file, move || describe_decompressed(packing, head)).await
+}
+
+/// Adapts the VM of a native descriptor to what the pool can run.
+fn fit_to_pool(state: &PoolState, appliance: &mut Appliance) -> Result<(), Status> {
+    for machine in appliance.machines.iter_mut().filter(|machine| machine.native.is_some()) {
+        found(state.check_feature(proto::Feature::WarmImports))?;
+        if state.hosts.values().all(|host| host.qemu.version.is_empty()) {
+            machine.use_builtin_machine();
+            appliance.assumptions.push(WITHOUT_QEMU.to_owned());
+        }
+    }
+    Ok(())
+}
+
 /// Inspects an appliance from excerpts of its file. Returns a summary, or the next byte range that is needed.
 pub async fn read(
     copies: &VolumeTransfers,
+    uploads: &Uploads,
     request: ReadApplianceRequest,
 ) -> Result<ReadApplianceResponse, Status> {
     let ReadApplianceRequest { file, size_bytes, excerpts, options } = request;
@@ -52,8 +93,8 @@ pub async fn read(
         return Err(refused(&file, "use `poolctl vm import`", &cause));
     }
     let excerpts = excerpts.into_iter().map(|excerpt| (excerpt.offset, excerpt.data)).collect();
-    let appliance = match reading(&file, move || ovf::inspect(size_bytes, excerpts)).await? {
-        Inspection::Complete(appliance) => appliance,
+    let mut appliance = match reading(&file, move || ovf::inspect(size_bytes, excerpts)).await? {
+        Inspection::Done(description) => complete(copies, uploads, &file, description).await?,
         Inspection::Needs(range) => {
             let length = u32::try_from(range.end - range.start).unwrap_or(u32::MAX);
             return Ok(ReadApplianceResponse {
@@ -62,14 +103,17 @@ pub async fn read(
             });
         }
     };
+    fit_to_pool(&copies.context.consensus.local(), &mut appliance)?;
+    let summary = summary(&appliance, &file);
     if let Some(options) = options {
         // A q35 VM would need its firmware image, which only the import itself creates.
         let options = ApplianceOptions { keep_models: false, ..options };
+        appliance.machines.iter_mut().for_each(ovf::Machine::use_builtin_machine);
         let plan = plan(&*copies.context.read().await?, &appliance, &file, options)?;
         let disks = plan.machines.iter().flat_map(|machine| &machine.disks);
         copies.check_vms(&plan.request(disks.map(|it| it.disk.capacity_bytes.unwrap_or(0)))).await?;
     }
-    Ok(ReadApplianceResponse { needs: None, summary: Some(summary(&appliance, &file)) })
+    Ok(ReadApplianceResponse { needs: None, summary: Some(summary) })
 }
 
 fn summary(appliance: &Appliance, file: &str) -> ApplianceSummary {
@@ -77,7 +121,8 @@ fn summary(appliance: &Appliance, file: &str) -> ApplianceSummary {
         name: machine.name.clone(),
         vcpus: machine.vcpus,
         memory_bytes: machine.memory_bytes,
-        disks: u32::try_from(machine.disks.len()).unwrap_or(u32::MAX),
+        disks: u32::try_from(machine.disks.iter().filter(|disk| !disk.is_firmware).count())
+            .unwrap_or(u32::MAX),
         has_macs: machine.nics.iter().any(|nic| nic.mac.is_some()),
     });
     ApplianceSummary {
@@ -118,25 +163,30 @@ fn plan(
 /// remains.
 pub async fn import(
     copies: &VolumeTransfers,
+    uploads: &Uploads,
     principal: &Principal,
     (request, upload): (ImportApplianceRequest, CompleteUpload),
     cancelled: impl Future<Output = ()> + Send,
 ) -> Result<ImportAppliancePart, Status> {
     let ImportApplianceRequest { meta, file, options, upload: _ } = request;
     let path = upload.folder().join(upload.file());
-    let package = reading(&file, move || Package::open_archive(&path)).await?;
+    let description = reading(&file, move || describe(&File::open(&path)?, path.metadata()?.len())).await?;
+    let mut appliance = complete(copies, uploads, &file, description).await?;
     let downloads = Downloads { launch: copies.supervisor.launch(), folder: upload.folder().to_owned() };
     let (mut reader, mut cancelled) = (downloads.read_appliance(&upload)?, pin!(cancelled));
     let (disk_bytes, mut warnings) = tokio::select! {
         opened = reader.appliance() => opened?,
         () = &mut cancelled => return Err(Status::cancelled("the client has disconnected")),
     };
-    let plan = plan(&*copies.context.read().await?, package.appliance(), &file, options.unwrap_or_default())?;
-    if disk_bytes.len() != plan.machines.iter().map(|machine| machine.disks.len()).sum::<usize>() {
+    if disk_bytes.len() != appliance.machines.iter().map(|machine| machine.disks.len()).sum::<usize>() {
         return Err(Status::internal(
             "poold and poold-vm find different disks; install the same version of both",
         ));
     }
+    let state = copies.context.read().await?;
+    // This can drop only the last disk, which has the UEFI variables.
+    fit_to_pool(&state, &mut appliance)?;
+    let plan = plan(&state, &appliance, &file, options.unwrap_or_default())?;
     let parts = ReceiverStream::new(reader.parts(disk_bytes.len())).take_until(cancelled);
     let (header, named) =
         (ImportVolumeHeader { meta, ..Default::default() }, plan.request(disk_bytes.into_iter()));

@@ -218,7 +218,7 @@ impl UploadService for UploadApi {
         request: tonic::Request<ReadApplianceRequest>,
     ) -> Result<tonic::Response<ReadApplianceResponse>, Status> {
         require_user(&request)?;
-        appliance::read(&self.copies, request.into_inner()).await.map(tonic::Response::new)
+        appliance::read(&self.copies, &self.uploads, request.into_inner()).await.map(tonic::Response::new)
     }
 
     async fn import_appliance(
@@ -229,8 +229,10 @@ impl UploadService for UploadApi {
         let request = request.into_inner();
         let (copies, upload) = (self.copies.clone(), lock_upload(&self.uploads, &request.upload).await?);
         let (sender, parts) = mpsc::channel(1);
+        let uploads = self.uploads.clone();
         scope::spawn(async move {
-            let imported = appliance::import(&copies, &principal, (request, upload), sender.closed()).await;
+            let imported =
+                appliance::import(&copies, &uploads, &principal, (request, upload), sender.closed()).await;
             drop(sender.send(imported).await);
         });
         Ok(tonic::Response::new(ReceiverStream::new(parts)))
