@@ -209,7 +209,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     builder = builder.boxed(".pool.v1.VmSpec.container");
     builder = builder.btree_map(".pool.v1.ContainerProcess.env").btree_map(".pool.v1.StartExecRequest.env");
     builder = builder.message_attribute(".pool.v1.ContainerArguments", "#[serde(transparent)]");
-    builder = builder.bytes(".pool.v1.ReadRangeResponse.data");
+    builder = builder.bytes(".pool.v1.ReadRangeResponse.data").bytes(".pool.v1.VolumePiece.data");
     for message in ["Metadata", "Secret", "SetMetadataRequest", "Template", "Vm", "Volume"] {
         builder = builder.btree_map(format!(".pool.v1.{message}.labels"));
     }

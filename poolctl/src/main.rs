@@ -52,7 +52,17 @@ mod watch;
 use clap::{CommandFactory as _, FromArgMatches as _};
 use std::process::ExitCode;
 
+/// Makes malloc reuse the 1 MiB buffers of imports and exports, instead of faulting in new memory for each one.
+fn tune_allocator() {
+    use nix::libc::{M_MMAP_THRESHOLD, M_TRIM_THRESHOLD, mallopt};
+    for (parameter, value) in [(M_MMAP_THRESHOLD, 4 << 20), (M_TRIM_THRESHOLD, 32 << 20)] {
+        // SAFETY: no other thread is running yet.
+        unsafe { mallopt(parameter, value) };
+    }
+}
+
 fn main() -> ExitCode {
+    tune_allocator();
     complete::answer_shell();
     let words = cli::without_line_end(std::env::args_os());
     let matches = cli::Cli::command().try_get_matches_from(&words);

@@ -5,6 +5,7 @@
 //! page clearing for every 4 KiB.
 
 use libc::c_int;
+use std::sync::{Mutex, PoisonError};
 
 /// Bytes of free memory that a malloc arena keeps instead of returning them to the kernel (`M_TRIM_THRESHOLD`). Equal
 /// to the data in flight on one connection.
@@ -15,13 +16,48 @@ const TRIM_THRESHOLD_BYTES: c_int = 16 << 20;
 /// zero, whereas reused heap memory would have to be cleared in full.
 const MMAP_THRESHOLD_BYTES: c_int = 512 << 10;
 
-/// Configures malloc to keep freed memory for reuse instead of returning it to the kernel. Must be called before any
-/// thread is spawned.
+/// The thresholds during a [`BulkTransfer`]. They cover a message buffer that has doubled, and all queued messages.
+const BULK_TRIM_THRESHOLD_BYTES: c_int = 64 << 20;
+const BULK_MMAP_THRESHOLD_BYTES: c_int = 4 << 20;
+
+static BULK_TRANSFERS: Mutex<usize> = Mutex::new(0);
+
+/// Makes malloc reuse the buffers of 1 MiB messages, which it would otherwise map anew for each one. The memory is returned
+/// when the process's last transfer is dropped.
+pub struct BulkTransfer(());
+
+impl BulkTransfer {
+    #[must_use]
+    pub fn begin() -> Self {
+        let mut count = BULK_TRANSFERS.lock().unwrap_or_else(PoisonError::into_inner);
+        *count += 1;
+        set_thresholds(BULK_TRIM_THRESHOLD_BYTES, BULK_MMAP_THRESHOLD_BYTES);
+        Self(())
+    }
+}
+
+impl Drop for BulkTransfer {
+    fn drop(&mut self) {
+        let mut count = BULK_TRANSFERS.lock().unwrap_or_else(PoisonError::into_inner);
+        *count -= 1;
+        if *count == 0 {
+            tune_allocator();
+            // SAFETY: the call only releases free memory, under the allocator's locks.
+            unsafe { libc::malloc_trim(0) };
+        }
+    }
+}
+
+/// Configures malloc to keep freed memory for reuse instead of returning it to the kernel. Must be called before the
+/// Raft log is opened.
 pub fn tune_allocator() {
-    // SAFETY: the arguments are plain integers, and no other thread is allocating.
+    set_thresholds(TRIM_THRESHOLD_BYTES, MMAP_THRESHOLD_BYTES);
+}
+
+fn set_thresholds(trim_bytes: c_int, mmap_bytes: c_int) {
+    // SAFETY: the arguments are plain integers. By default, glibc itself changes both values while other threads allocate.
     let kept = unsafe {
-        libc::mallopt(libc::M_TRIM_THRESHOLD, TRIM_THRESHOLD_BYTES)
-            & libc::mallopt(libc::M_MMAP_THRESHOLD, MMAP_THRESHOLD_BYTES)
+        libc::mallopt(libc::M_TRIM_THRESHOLD, trim_bytes) & libc::mallopt(libc::M_MMAP_THRESHOLD, mmap_bytes)
     };
     if kept == 0 {
         tracing::debug!("mallopt failed; the allocator keeps its default thresholds");

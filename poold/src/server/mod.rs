@@ -59,6 +59,9 @@ const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum size of an HTTP/2 frame from a client. Larger frames make uploads cheaper, but each connection may buffer one.
 const FRAME_BYTES_MAX: u32 = 64 << 10;
 
+/// The HTTP/2 window of a client, which holds several messages of an import.
+const WINDOW_BYTES: u32 = 4 << 20;
+
 /// Maximum number of streams per connection. A daemon has only a handful of calls and watches open at a time.
 const STREAMS_MAX: u32 = 256;
 
@@ -186,6 +189,8 @@ pub fn spawn(options: ServerOptions, shutdown: CancellationToken) -> Result<Runn
     let others = incoming::on_other_links(consensus.clone(), connections.clone());
     let server = Server::builder()
         .max_frame_size(FRAME_BYTES_MAX)
+        .initial_stream_window_size(WINDOW_BYTES)
+        .initial_connection_window_size(WINDOW_BYTES)
         .accept_http1(true)
         .layer(note_requests(&connections))
         .layer(JsonLayer)

@@ -65,7 +65,12 @@ pub type Secured = TlsStream<TrackedStream>;
 /// # Errors
 /// Fails if the identity is unusable.
 pub fn server_config(identity: &HostIdentity) -> Result<ServerConfig, TlsError> {
-    let provider = Arc::new(ring::default_provider());
+    // Disks are imported and exported through these connections, so prefer the cheapest cipher, as the replica links do.
+    let mut provider = ring::default_provider();
+    provider
+        .cipher_suites
+        .sort_by_key(|suite| suite.suite() != rustls::CipherSuite::TLS13_AES_128_GCM_SHA256);
+    let provider = Arc::new(provider);
     let mut roots = RootCertStore::empty();
     for certificate in CertificateDer::pem_slice_iter(identity.ca_pem.as_bytes()) {
         roots.add(certificate?)?;
@@ -80,6 +85,7 @@ pub fn server_config(identity: &HostIdentity) -> Result<ServerConfig, TlsError> 
         .with_safe_default_protocol_versions()?
         .with_client_cert_verifier(verifier)
         .with_single_cert(chain?, key)?;
+    config.ignore_client_order = true;
     config.alpn_protocols = PROTOCOLS.map(<[u8]>::to_vec).into();
     Ok(config)
 }

@@ -55,8 +55,8 @@ use vm::{Process, StartupResources, TapInbox, devices::nics};
 /// Worker threads of the async runtime that handles requests. vCPUs, volumes and migrations have their own threads.
 const WORKER_THREADS: usize = 2;
 
-/// Maximum size of an HTTP/2 frame from the daemon. Each frame of imported data costs system calls on both sides.
-const FRAME_BYTES_MAX: u32 = 256 << 10;
+/// The HTTP/2 window and maximum frame size for the daemon. A message that arrives in several frames is copied again.
+const WINDOW_BYTES: u32 = 4 << 20;
 
 /// Time allowed for sending the last replies at exit. Streams that are still open afterwards are cut.
 const GOODBYE_TIMEOUT: Duration = Duration::from_millis(300);
@@ -133,7 +133,8 @@ fn run(arguments: &Arguments) -> anyhow::Result<()> {
     let kept = arguments.kept_memory_fd.zip(arguments.kept_index_fd);
     let kept = kept.map(|(memory, index)| RetainedMemory::inherit(memory, index)).transpose()?;
     let runtime = tokio::runtime::Builder::new_multi_thread()
-        .worker_threads(WORKER_THREADS)
+        // A volume's own thread limits a transfer, so a second worker would only add wake-ups.
+        .worker_threads(if arguments.volume { 1 } else { WORKER_THREADS })
         .enable_all()
         .build()
         .context("start the runtime")?;
@@ -181,7 +182,9 @@ async fn serve(
     let socket = directory.listen()?;
     let (over, is_over) = oneshot::channel::<()>();
     let server = tonic::transport::Server::builder()
-        .max_frame_size(FRAME_BYTES_MAX)
+        .max_frame_size(WINDOW_BYTES)
+        .initial_stream_window_size(WINDOW_BYTES)
+        .initial_connection_window_size(WINDOW_BYTES)
         .add_service(MachineServer::new(service).max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX))
         .serve_with_incoming_shutdown(UnixListenerStream::new(socket), async {
             // Shut the server down when the sender fires or is dropped.

@@ -88,7 +88,7 @@ mod tests {
         let mut add = |block: u64, damaged| {
             skipped.add(&VolumePiece {
                 offset: block * 4096,
-                data: vec![0; 4096],
+                data: vec![0; 4096].into(),
                 damaged,
                 ..Default::default()
             })

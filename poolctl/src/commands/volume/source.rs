@@ -19,9 +19,7 @@ use std::{
     path::{Path, PathBuf},
 };
 use tokio::sync::mpsc;
-
-/// Maximum size of an imported piece. For a buffer of twice this size, each process on the way maps and clears new memory.
-const PIECE_BYTES_MAX: usize = 256 << 10;
+use tonic::codegen::Bytes;
 
 /// Converts an error from the image file at `path` to a command failure that suggests a remedy.
 pub fn file_failure(path: &Path, error: &ImageError) -> Failure {
@@ -130,17 +128,12 @@ impl Image {
 }
 
 /// Splits an extent into pieces without long runs of zeros, for a range that is still empty.
-pub fn sparse_pieces(
-    disk: usize,
-    Extent { offset, mut data, .. }: Extent,
-) -> impl Iterator<Item = VolumePiece> {
-    let ranges = runs(&data).flat_map(|run| {
-        run.clone().step_by(PIECE_BYTES_MAX).map(move |start| start..run.end.min(start + PIECE_BYTES_MAX))
-    });
-    Vec::from_iter(ranges).into_iter().map(move |run| VolumePiece {
+pub fn sparse_pieces(disk: usize, Extent { offset, data, .. }: Extent) -> impl Iterator<Item = VolumePiece> {
+    let data = Bytes::from(data);
+    Vec::from_iter(runs(&data)).into_iter().map(move |run| VolumePiece {
         disk: Some(disk as u32),
         offset: offset + run.start as u64,
-        data: if run.len() == data.len() { std::mem::take(&mut data) } else { data[run].to_vec() },
+        data: data.slice(run),
         ..VolumePiece::default()
     })
 }

@@ -106,7 +106,7 @@ impl ImageApi {
             if Instant::now() >= report_at && client.try_send(Ok(progress(piece.offset))).is_ok() {
                 report_at = Instant::now() + PROGRESS_INTERVAL;
             }
-            piece.data
+            piece.data.into()
         });
         let image = self.create(principal, ImageHeader { meta, name, size_bytes, file }, data).await?;
         Ok(FetchImagePart { image: Some(image), ..progress(size_bytes) })

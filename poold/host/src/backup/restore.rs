@@ -244,7 +244,7 @@ impl Restore<'_, '_> {
                     self.written.insert(id);
                     let piece = VolumePiece {
                         offset: offset + run.start as u64,
-                        data: chunk[run].to_vec(),
+                        data: chunk[run].to_vec().into(),
                         damaged: false,
                         ..Default::default()
                     };

@@ -297,7 +297,7 @@ impl Machine {
         &self,
         pieces: impl Stream<Item = v1::VolumePiece> + Send + 'static,
     ) -> Result<MachineStatus, MachineError> {
-        let mut client = self.transfer();
+        let (mut client, _heap) = (self.transfer(), storage::heap::BulkTransfer::begin());
         self.call("VolumeWrite", COPY_TIMEOUT, client.volume_write(pieces)).await
     }
 

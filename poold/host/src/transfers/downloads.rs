@@ -336,7 +336,7 @@ impl Download {
                     }
                     Ok(piece) => Ok(Part::Piece(VolumePiece {
                         offset: piece.offset,
-                        data: piece.data,
+                        data: piece.data.into(),
                         damaged: false,
                         ..Default::default()
                     })),

@@ -2,7 +2,6 @@
 
 use crate::request::Content;
 use crate::volumes::export_range::{self, OnDamage};
-use bytes::Bytes;
 use futures::{Stream, StreamExt as _, TryFutureExt as _, TryStreamExt as _, stream};
 use proto::limits::CHUNK_BYTES;
 use proto::v1::VolumePiece;
@@ -49,7 +48,7 @@ pub async fn write(
     content: &Content,
     pieces: impl Stream<Item = Result<VolumePiece, Status>>,
 ) -> Result<(), Status> {
-    let volume = &content.0;
+    let (volume, _heap) = (&content.0, storage::heap::BulkTransfer::begin());
     let write = |piece: VolumePiece| async move {
         let (offset, len) =
             (piece.offset, if piece.data.is_empty() { piece.zero_bytes() } else { piece.data.len() as u64 });
@@ -62,23 +61,11 @@ pub async fn write(
         let written = match piece.data.is_empty() {
             true if len == 0 => Ok(()),
             true => volume.write_zeroes(offset, len, Zeroing::MayFree).await,
-            false => volume.write(offset, Bytes::from(piece.data)).await,
+            false => volume.write(offset, piece.data).await,
         };
         written.map_err(|error| failed("write", offset, error))
     };
-    // Small pieces share the memory of `PIECES_MAX` whole chunks.
-    let memory = &tokio::sync::Semaphore::new(PIECES_MAX * CHUNK_BYTES);
-    let admit = |piece: VolumePiece| async move {
-        let bytes = piece.data.len().clamp(CHUNK_BYTES / 4, CHUNK_BYTES);
-        Ok((memory.acquire_many(bytes as u32).await, piece))
-    };
-    pieces
-        .and_then(admit)
-        .try_for_each_concurrent(
-            None,
-            |(permit, piece)| async move { write(piece).await.map(|()| drop(permit)) },
-        )
-        .await?;
+    pieces.try_for_each_concurrent(PIECES_MAX, write).await?;
     volume.flush().await.map_err(|error| failed("flush", 0, error))
 }
 
@@ -144,6 +131,7 @@ async fn written(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use bytes::Bytes;
     use std::sync::Arc;
     use storage::BoxFuture;
     use storage::nbd::Zeroing;

@@ -30,18 +30,11 @@ pub async fn read<F: Future<Output = Result<Bytes, Status>>>(
             .map_err(|_| Status::internal("a chunk exceeds the limit of 1 MiB"))
     };
     match read(range.start, len(range.clone())?).await {
-        Ok(data) => {
-            return Ok(vec![VolumePiece {
-                offset: range.start,
-                data: data.to_vec(),
-                damaged: false,
-                ..Default::default()
-            }]);
-        }
+        Ok(data) => return Ok(vec![VolumePiece { offset: range.start, data, ..Default::default() }]),
         Err(status) if status.code() == Code::DataLoss => {}
         Err(status) => return Err(status),
     }
-    let mut pieces: Vec<VolumePiece> = Vec::new();
+    let mut runs: Vec<(u64, Vec<u8>, bool)> = Vec::new();
     let mut offset = range.start;
     while offset < range.end {
         let end = (offset + 1).next_multiple_of(BLOCK_BYTES as u64).min(range.end);
@@ -56,13 +49,19 @@ pub async fn read<F: Future<Output = Result<Bytes, Status>>>(
                 )));
             }
         };
-        match pieces.last_mut() {
-            Some(last) if last.damaged == damaged => last.data.extend(data),
-            _ => pieces.push(VolumePiece { offset, data, damaged, ..Default::default() }),
+        match runs.last_mut() {
+            Some((_, run, is_damaged)) if *is_damaged == damaged => run.extend(data),
+            _ => runs.push((offset, data, damaged)),
         }
         offset = end;
     }
-    Ok(pieces)
+    let piece = |(offset, data, damaged)| VolumePiece {
+        offset,
+        data: Bytes::from(data),
+        damaged,
+        ..Default::default()
+    };
+    Ok(runs.into_iter().map(piece).collect())
 }
 
 #[cfg(test)]

@@ -40,6 +40,8 @@ impl<T: Read + Write + Send> Socket for T {}
 #[derive(Default)]
 pub struct Reply {
     offset: u64,
+    /// The length of a read.
+    len: usize,
     pub data: Vec<u8>,
     filled: usize,
     /// The extent descriptors of each metadata context.
@@ -64,25 +66,36 @@ fn with_length(bytes: &[u8]) -> Vec<u8> {
     [&(bytes.len() as u32).to_be_bytes(), bytes].concat()
 }
 
-fn fill(socket: &mut dyn Socket, buffer: &mut [u8]) -> io::Result<()> {
-    socket.read_exact(buffer).map_err(|error| match error.kind() {
-        io::ErrorKind::UnexpectedEof => io::Error::other("the NBD server has closed the connection"),
-        io::ErrorKind::WouldBlock => io::Error::other("the NBD server does not answer"),
-        _ => error,
-    })
-}
-
+/// Reads into a buffer that is not cleared first.
 fn receive(socket: &mut dyn Socket, len: u64) -> io::Result<Vec<u8>> {
-    let mut bytes = vec![0; index(len)];
-    fill(socket, &mut bytes).map(|()| bytes)
+    let mut bytes = Vec::with_capacity(index(len));
+    match socket.take(len).read_to_end(&mut bytes) {
+        Ok(count) if count == index(len) => Ok(bytes),
+        Ok(_) => Err(io::Error::other("the NBD server has closed the connection")),
+        Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
+            Err(io::Error::other("the NBD server does not answer"))
+        }
+        Err(error) => Err(error),
+    }
 }
 
 impl Reply {
     /// Returns the part of the data that a chunk covers.
     fn part(&mut self, offset: u64, len: u64) -> io::Result<&mut [u8]> {
         self.filled += index(len);
+        self.data.resize(self.len, 0);
         let start = offset.checked_sub(self.offset).filter(|_| len > 0 && self.filled <= self.data.len());
         start.and_then(|start| self.data.get_mut(index(start)..)?.get_mut(..index(len))).ok_or_else(violation)
+    }
+
+    /// Receives a chunk of the data, which usually is all of it.
+    fn fill(&mut self, socket: &mut dyn Socket, offset: u64, len: u64) -> io::Result<()> {
+        if (offset, index(len), self.filled) == (self.offset, self.len, 0) && len > 0 {
+            (self.data, self.filled) = (receive(socket, len)?, self.len);
+        } else {
+            self.part(offset, len)?.copy_from_slice(&receive(socket, len)?);
+        }
+        Ok(())
     }
 
     fn failed(&self, code: u64) -> io::Error {
@@ -138,8 +151,8 @@ impl Client {
         self.socket.write_all(
             &[&head[..], &self.cookie.to_be_bytes(), &offset.to_be_bytes(), &len.to_be_bytes()].concat(),
         )?;
-        let data = vec![0; if command == CMD_READ { len as usize } else { 0 }];
-        self.pending.insert(self.cookie, Reply { offset, data, ..Reply::default() });
+        let len = if command == CMD_READ { len as usize } else { 0 };
+        self.pending.insert(self.cookie, Reply { offset, len, ..Reply::default() });
         Ok(self.cookie)
     }
 
@@ -148,7 +161,7 @@ impl Client {
         while self.pending.get(&cookie).is_some_and(|it| !it.is_done) {
             self.receive_chunk()?;
         }
-        self.pending.remove(&cookie).filter(|it| it.filled == it.data.len()).ok_or_else(violation)
+        self.pending.remove(&cookie).filter(|it| it.filled == it.len).ok_or_else(violation)
     }
 
     fn receive_chunk(&mut self) -> io::Result<()> {
@@ -158,8 +171,8 @@ impl Client {
         match (big(&head, 0, 4), big(&head, 4, 4)) {
             (CHUNK_MAGIC, _) => reply.is_done = head[5] & 1 == 1,
             (SIMPLE_REPLY_MAGIC, 0) => {
-                (reply.filled, reply.is_done) = (reply.data.len(), true);
-                return fill(socket, &mut reply.data);
+                reply.is_done = true;
+                return reply.fill(socket, reply.offset, reply.len as u64);
             }
             (SIMPLE_REPLY_MAGIC, code) => return Err(reply.failed(code)),
             _ => return Err(violation()),
@@ -168,13 +181,13 @@ impl Client {
             (CHUNK_NONE, 0) if reply.is_done => Ok(()),
             (CHUNK_DATA, len @ 8..) => {
                 let offset = big(&receive(socket, 8)?, 0, 8);
-                fill(socket, reply.part(offset, len - 8)?)
+                reply.fill(socket, offset, len - 8)
             }
             (CHUNK_HOLE, 12) => {
                 receive(socket, 12).and_then(|it| reply.part(big(&it, 0, 8), big(&it, 8, 4)).map(drop))
             }
             (CHUNK_BLOCK_STATUS, len @ 12..PAYLOAD_BYTES_MAX)
-                if reply.data.is_empty() && reply.status.len() < self.contexts.len() =>
+                if reply.len == 0 && reply.status.len() < self.contexts.len() =>
             {
                 let id = big(&receive(socket, 4)?, 0, 4);
                 reply.status.insert(id, receive(socket, len - 4)?).map_or(Ok(()), |_| Err(violation()))

@@ -90,7 +90,7 @@ impl Pass {
         self.send(Step::Piece(VolumePiece {
             disk: Some(disk as u32),
             offset,
-            data,
+            data: data.into(),
             zero_bytes,
             damaged: false,
         }))
@@ -112,7 +112,7 @@ impl Pass {
     pub fn copy(&mut self, disk: usize, DiskFile { path, stream }: DiskFile) -> Result<(), Failure> {
         let bar = Upload::of_stream(stream.size);
         for extent in stream {
-            let extent = extent.map_err(|error| refusal(&path, error, ""))?;
+            let extent = extent.map_err(|error| refusal(&path, &error, error.remedy(&path)))?;
             bar.sent(extent.end());
             self.write(disk, extent)?;
         }
