@@ -394,6 +394,13 @@ fn run_out(pool: &mut Pool) {
         for &task in pool.state.backup_jobs.clone().keys() {
             pool.accept(PoolCommand::CancelTask { task }.into());
         }
+        // An armed migration outlasts its deadline until a host proves that the guest was not handed over.
+        for it in pool.state.clone().running_migrations().filter(|it| it.is_aborting()) {
+            let (migration, proof) = (it.id, AbortProof::Refused);
+            pool.accept(
+                MigrationCommand::MigrationWithdraw { migration, proof, reason: String::new() }.into(),
+            );
+        }
         let view = LeaderView::at(pool.now_ms);
         let commands = plan(&pool.state, &view);
         // Keep advancing time while any task runs: a blocked task ends only when its deadline expires.
