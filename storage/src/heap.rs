@@ -22,7 +22,7 @@ const BULK_MMAP_THRESHOLD_BYTES: c_int = 4 << 20;
 
 static BULK_TRANSFERS: Mutex<usize> = Mutex::new(0);
 
-/// Makes malloc reuse the buffers of 1 MiB messages, which it would otherwise map anew for each one. The memory is returned
+/// Makes malloc reuse the buffers of 1 MiB messages, instead of calling mmap for each one. The memory is returned
 /// when the process's last transfer is dropped.
 pub struct BulkTransfer(());
 

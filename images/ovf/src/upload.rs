@@ -29,7 +29,7 @@ const DIALECTS: [(&str, Dialect); 3] =
 /// The name of a VM whose descriptor has none.
 const DEFAULT_NAME: &str = "imported";
 
-/// What the headers of an upload tell.
+/// The result of parsing an upload's headers.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Description {
     /// All files are present. Their content is not checked.
