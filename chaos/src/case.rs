@@ -66,7 +66,7 @@ pub fn run(scenario: &Scenario, dir: PathBuf) -> Result<Report> {
         hosts,
         spares,
         vms: 1,
-        q35_vms: scenario.q35.into(),
+        q35_vms: campaign::q35_vms(scenario.q35.into(), 1),
         routers: false,
         ha,
         timing,

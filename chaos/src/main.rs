@@ -211,7 +211,10 @@ fn main() -> Result<ExitCode> {
             );
             let _turn = tests::alone();
             // Use four hosts, so that a spare one can take over the replicas of a failed host or a drained disk.
-            return print_report(&run(&Config { hosts: 4, vms: 0, ..config.clone() })?, &config.dir);
+            return print_report(
+                &run(&Config { hosts: 4, vms: 0, q35_vms: 0, ..config.clone() })?,
+                &config.dir,
+            );
         }
         Some(Command::Run { file, dir }) => {
             let name = file.file_stem().and_then(|name| name.to_str()).unwrap_or("scenario");
@@ -255,7 +258,7 @@ fn config_of(seed: u64, duration: Duration, dir: PathBuf, arguments: &Arguments)
         hosts: arguments.hosts,
         spares: if arguments.people { people::SPARES } else { 0 },
         vms: arguments.vms,
-        q35_vms: arguments.q35_vms.min(arguments.vms),
+        q35_vms: campaign::q35_vms(arguments.q35_vms, arguments.vms),
         routers: arguments.routers,
         ha: "restart".to_owned(),
         timing: if arguments.gray || arguments.redundant { Profile::Default } else { arguments.timing }
@@ -279,7 +282,7 @@ fn make_mistakes(names: &[String], times: u64, seed: u64, dir: Option<PathBuf>) 
         hosts: 3,
         spares: people::SPARES,
         vms: 1,
-        q35_vms: 0,
+        q35_vms: campaign::q35_vms(0, 1),
         routers: false,
         ha: "restart".to_owned(),
         timing: Profile::Fast.timing(),

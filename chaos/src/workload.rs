@@ -152,9 +152,9 @@ impl Workload<'_> {
         let volume = ["volume", "create", name, "--size", "1MiB", "--replicas", "2"];
         let vm = ["vm", "create", name, "--vcpus", "1", "--memory", "32MiB", "--kernel", PROBE_IMAGE];
         let output = match asked {
-            Asked::Create if kind == "vm" => {
-                self.pool.poolctl(&[&vm[..], &["--cmdline", RACER_CMDLINE]].concat())
-            }
+            Asked::Create if kind == "vm" => self
+                .pool
+                .poolctl(&[&vm[..], &["--cmdline", RACER_CMDLINE], self.pool.probe_machine()].concat()),
             Asked::Create => self.pool.poolctl(&volume),
             Asked::Delete => self.pool.poolctl(&[kind, "delete", name]),
             Asked::Look => return,

@@ -144,9 +144,7 @@ impl Pool {
     pub fn create_vm(&self, spec: &VmSpec<'_>) -> Result<Value> {
         let mut arguments = vec!["vm", "create", spec.name, "--vcpus", "1", "--memory", spec.memory];
         arguments.extend(["--kernel", PROBE_IMAGE, "--cmdline", spec.cmdline, "--ha", spec.ha]);
-        if self.is_emulated() {
-            arguments.extend(["--machine", "q35", "--firmware", "bios", "--disk-model", "virtio"]);
-        }
+        arguments.extend(self.probe_machine());
         for disk in spec.disks {
             arguments.extend(["--disk", disk]);
         }

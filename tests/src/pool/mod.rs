@@ -470,13 +470,6 @@ impl Pool {
             self.join(index, &token)?.ok()?;
         }
         let host = &self.hosts[index];
-        if let Some(accelerator) = self.settings.qemu {
-            host.enable_qemu(accelerator)?;
-        }
-        if self.settings.has_guest_files {
-            let files = crate::containers::guest_files_of(&self.binaries.poold.with_file_name(""))?;
-            host.configure("guest_dir", files.to_string_lossy())?;
-        }
         host.start_daemon()?;
         if index == 0 {
             wait_for(HOST_UP_DEADLINE, "the first host leads", || {
@@ -501,7 +494,11 @@ impl Pool {
     /// # Errors
     /// Fails if `poold` can't be run. A non-zero exit code is not an error.
     pub fn join(&self, index: usize, token: &str) -> Result<Output> {
-        output::run(&mut self.join_command(index, token), COMMAND_DEADLINE)
+        let output = output::run(&mut self.join_command(index, token), COMMAND_DEADLINE)?;
+        if output.code == 0 {
+            self.configure_guests(&self.hosts[index])?;
+        }
+        Ok(output)
     }
 
     /// Builds the `poold join` command for a prepared host without running it.
@@ -561,7 +558,7 @@ impl Pool {
         self.poold_at(0, &arguments)?.ok()?;
         // Keep a copy of `admin.toml`, as an operator should, because the first host may be reinstalled.
         fs::copy(host.data_dir.join("admin.toml"), self.admin_config()).context("keep admin.toml")?;
-        Ok(())
+        self.configure_guests(host)
     }
 
     fn host_arguments(&self) -> Vec<String> {

@@ -12,6 +12,28 @@ impl super::Pool {
     pub(crate) fn is_emulated(&self) -> bool {
         self.settings.is_emulated
     }
+
+    /// Gives a newly installed host the QEMU and the guest files that the builder asked for.
+    pub(super) fn configure_guests(&self, host: &crate::Host) -> Result<()> {
+        if let Some(accelerator) = self.settings.qemu {
+            host.enable_qemu(accelerator)?;
+        }
+        if self.settings.has_guest_files {
+            let files = crate::containers::guest_files_of(&self.binaries.poold.with_file_name(""))?;
+            host.configure("guest_dir", files.to_string_lossy())?;
+        }
+        Ok(())
+    }
+
+    /// Returns the options of `vm create` that select the machine of this pool's probe guests.
+    #[must_use]
+    pub fn probe_machine(&self) -> &'static [&'static str] {
+        if self.is_emulated() {
+            &["--machine", "q35", "--firmware", "bios", "--disk-model", "virtio"]
+        } else {
+            &[]
+        }
+    }
 }
 
 impl PoolBuilder {

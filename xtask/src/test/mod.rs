@@ -246,7 +246,6 @@ static STEPS: &[Step] = &[
     Step::new("long-chaos-backups", "backups, restores and apply on a target that throttles", || {
         chaos(&["model", "--backups", "--minutes", "10"])
     })
-    .tools(&[Q35])
     .needs(PROGRAMS)
     .long(),
     Step::new("long-chaos-gray", "a campaign of gray faults with default timing", || {
@@ -257,13 +256,11 @@ static STEPS: &[Step] = &[
     Step::new("long-chaos-redundant", "a campaign against links, zones and daemons", || {
         chaos(&["--redundant", "--routers", "--vms", "1", "--q35-vms", "1", "--minutes", "10"])
     })
-    .tools(&[Q35, NETWORK_TOOLS])
     .needs(PROGRAMS)
     .long(),
     Step::new("long-chaos-q35", "a campaign with VMs of both machines", || {
         chaos(&["--q35-vms", "1", "--minutes", "10"])
     })
-    .tools(&[Q35])
     .needs(PROGRAMS)
     .long(),
     Step::new("long-lab", "all usual lab scenarios", || lab::run::<&str>(&[], Profile::Release)).long(),
@@ -279,7 +276,7 @@ fn programs() -> PathBuf {
 }
 
 fn chaos(arguments: &[&str]) -> Result<()> {
-    install(&[NETWORK_TOOLS, "mkfs.ext4"])?;
+    install(&[NETWORK_TOOLS, Q35, "mkfs.ext4"])?;
     build::run(prebuilt(Command::new(programs().join("chaos")).args(arguments)))
 }
 
