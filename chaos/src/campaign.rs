@@ -49,6 +49,8 @@ const HOST_DISK_BYTES: u64 = 2 << 30;
 /// Workload of the probe guests: a small working set, so that migrations converge, and steady disk writes. They
 /// busy-wait, because CPU time is how a running VM instance is detected.
 pub const GUEST_CMDLINE: &str = "wss=8M rate=20M disk=1 busy=1";
+/// Lets an emulated guest spin just enough for every scan to see it, which leaves the CPUs to the hosts.
+pub(crate) const EMULATED_WAIT: &str = "busy=0 spin=8";
 /// Memory size of each guest in a chaos campaign.
 const GUEST_MEMORY: &str = "64MiB";
 /// Size of each guest's volume.
@@ -259,7 +261,7 @@ pub fn start_vms(config: &Config, pool: &Pool, recorder: &Recorder, vms: &[Strin
             ha: &config.ha,
         })?;
         if position < config.q35_vms {
-            let cmdline = format!("{GUEST_CMDLINE} tpm=1");
+            let cmdline = format!("{GUEST_CMDLINE} tpm=1 {EMULATED_WAIT}");
             pool.json(&["vm", "set", vm, "--machine", "q35", "--tpm", "--cmdline", &cmdline])?;
         }
         pool.start_vm(vm, None)?;

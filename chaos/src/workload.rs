@@ -151,10 +151,12 @@ impl Workload<'_> {
         let from_ms = self.recorder.now_ms();
         let volume = ["volume", "create", name, "--size", "1MiB", "--replicas", "2"];
         let vm = ["vm", "create", name, "--vcpus", "1", "--memory", "32MiB", "--kernel", PROBE_IMAGE];
+        let wait = if self.pool.is_emulated() { crate::campaign::EMULATED_WAIT } else { "" };
+        let cmdline = format!("{RACER_CMDLINE} {wait}");
         let output = match asked {
             Asked::Create if kind == "vm" => self
                 .pool
-                .poolctl(&[&vm[..], &["--cmdline", RACER_CMDLINE], self.pool.probe_machine()].concat()),
+                .poolctl(&[&vm[..], &["--cmdline", cmdline.trim_end()], self.pool.probe_machine()].concat()),
             Asked::Create => self.pool.poolctl(&volume),
             Asked::Delete => self.pool.poolctl(&[kind, "delete", name]),
             Asked::Look => return,

@@ -18,8 +18,8 @@
 //! the working set in the initrd), `sweep=1` (write one word per page once, then read all pages in each turn),
 //! `rate=20M` (bytes per second, assuming a 2 GHz TSC; 0 is unlimited).
 //!
-//! Control: `busy=1` (busy-wait, so that CPU time shows whether the guest runs), `turns=N` (power off after N turns; 0
-//! is never), `crash=1` (crash instead of powering off).
+//! Control: `busy=1` (busy-wait, so that CPU time shows whether the guest runs), `spin=10` (the same for that
+//! percentage of each wait), `turns=N` (power off after N turns; 0 is never), `crash=1` (crash instead of powering off).
 //!
 //! Devices: `disk=1` (0 leaves the disk alone), `net=1` (use the NIC), `peer=10.7.0.2` (send datagrams to this
 //! address), `agent=1` (act as a guest agent, or a faulty one; see `agent.rs`), `tpm=1` (count in the TPM).
@@ -61,7 +61,7 @@ const PAGES_PER_TURN: u64 = 4096;
 extern "C" fn guest_main(start_info: u64) -> ! {
     let params = Params::parse(start::cmdline(start_info));
     if !params.busy {
-        sleep::prepare();
+        sleep::prepare(params.spin_percent);
     }
     match params.load {
         0 => {}

@@ -20,6 +20,8 @@ pub struct Params {
     pub rate: u64,
     /// Whether to busy-wait instead of halting the vCPU.
     pub busy: bool,
+    /// Percentage of each wait for which a guest that is not `busy` spins.
+    pub spin_percent: u64,
     /// Whether the probe guest runs its disk workload.
     pub disk: bool,
     /// Whether to run the network workload.
@@ -51,6 +53,7 @@ impl Params {
             in_initrd: false,
             rate: 0,
             busy: false,
+            spin_percent: 0,
             disk: false,
             net: false,
             tpm: false,
@@ -78,6 +81,7 @@ impl Params {
                 b"initrd" => params.in_initrd = value != 0,
                 b"rate" => params.rate = value,
                 b"busy" => params.busy = value != 0,
+                b"spin" => params.spin_percent = value.min(90),
                 b"disk" => params.disk = value != 0,
                 b"net" => params.net = value != 0,
                 b"tpm" => params.tpm = value != 0,

@@ -50,6 +50,8 @@ static mut GATES: [Gate; SPURIOUS_VECTOR + 1] = [Gate([0; 2]); SPURIOUS_VECTOR +
 static mut TIMER_INTERRUPTS: u64 = 0;
 /// Calibrated timer rate, or 0 if the timer does not deliver interrupts.
 static mut SPEED: u64 = 0;
+/// Percentage of each wait for which the vCPU spins.
+static mut SPIN_PERCENT: u64 = 0;
 
 unsafe extern "C" {
     fn timer_interrupt();
@@ -85,7 +87,7 @@ fn gate(handler: unsafe extern "C" fn()) -> Gate {
 }
 
 /// Sets up the IDT and the APIC timer, calibrates the timer and checks that it fires.
-pub fn prepare() {
+pub fn prepare(spin_percent: u64) {
     // SAFETY: interrupts are disabled, and no IDT is loaded yet.
     unsafe {
         ptr::write_volatile(&raw mut GATES[TIMER_VECTOR], gate(timer_interrupt));
@@ -122,13 +124,19 @@ pub fn prepare() {
         unsafe { asm!("sti", "nop", "cli") };
     }
     write(INITIAL_COUNT, 0);
-    // SAFETY: this is the only write to `SPEED`.
-    unsafe { SPEED = speed };
+    // SAFETY: this is the only write to `SPEED` and `SPIN_PERCENT`.
+    unsafe { (SPEED, SPIN_PERCENT) = (speed, spin_percent) };
 }
 
-/// Halts the vCPU for at most `counts` timer counts.
+/// Waits for at most `counts` timer counts, and halts the vCPU for all but `SPIN_PERCENT` of them.
 fn halt(counts: u32) {
-    write(INITIAL_COUNT, counts);
+    // SAFETY: both are written only once, at boot.
+    let (speed, spun) = unsafe { (SPEED, u64::from(counts) * SPIN_PERCENT / 100) };
+    if spun > 0 {
+        let started = ticks();
+        while ticks().wrapping_sub(started) < (spun << SPEED_SHIFT) / speed.max(1) {}
+    }
+    write(INITIAL_COUNT, counts - spun as u32);
     // SAFETY: the handlers are installed and preserve all state. `sti` blocks interrupts until `hlt` has begun. An
     // emulated CPU may not honour that; the timer's next period then wakes it.
     unsafe { asm!("sti", "hlt", "cli") };
