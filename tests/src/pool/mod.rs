@@ -212,9 +212,7 @@ impl PoolBuilder {
         }
         pool.wait_hosts_up()?;
         if pool.settings.qemu.is_some() && hosts > 0 {
-            wait_for(HOST_UP_DEADLINE, "every host has probed QEMU", || {
-                Ok(pool.items(&["host", "list"])?.iter().all(|host| host["qemu"].is_object()))
-            })?;
+            pool.wait_qemu()?;
         }
         Ok(pool)
     }

@@ -9,8 +9,19 @@ const WITH_VMS: &str = "with_vms";
 
 impl super::Pool {
     /// Returns whether the pool's probe guests run on q35 with an emulated CPU.
-    pub(crate) fn is_emulated(&self) -> bool {
+    #[must_use]
+    pub fn is_emulated(&self) -> bool {
         self.settings.is_emulated
+    }
+
+    /// Waits until every host has probed its QEMU.
+    ///
+    /// # Errors
+    /// Fails on timeout.
+    pub fn wait_qemu(&self) -> Result<()> {
+        crate::wait::wait_for(super::HOST_UP_DEADLINE, "every host has probed QEMU", || {
+            Ok(self.items(&["host", "list"])?.iter().all(|host| host["qemu"].is_object()))
+        })
     }
 
     /// Gives a newly installed host the QEMU and the guest files that the builder asked for.
@@ -41,6 +52,12 @@ impl PoolBuilder {
     #[must_use]
     pub fn emulated(self) -> Self {
         Self { is_emulated: true, ..self.qemu(crate::Accelerator::Tcg) }
+    }
+
+    /// Like [`Self::emulated`], but only on a machine without KVM.
+    #[must_use]
+    pub fn emulated_without_kvm(self) -> Self {
+        if Need::Kvm.is_met() { self } else { self.emulated() }
     }
 
     /// Skips the calling test if this machine can't run the pool.

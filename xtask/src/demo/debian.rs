@@ -120,7 +120,7 @@ fn migrate_vm(pool: &Pool, person: &SshClient<'_>, login: &Login) -> Result<()> 
     let to = pool.host_besides(&[&from])?.name();
     let mut arguments = vec!["vm", "migrate", "web", "--to", to];
     if build::is_prebuilt() {
-        arguments.extend(super::IN_LAB);
+        arguments.extend(super::EMULATED);
     }
     poolctl(pool, &arguments)?;
     ensure!(pool.vm_host("web")? == to, "the VM is not on {to}");

@@ -7,7 +7,7 @@ pub mod debian;
 use crate::build;
 use crate::guard::Guard;
 use crate::install::install;
-use crate::{lab, machine, web};
+use crate::{machine, web};
 use anyhow::{Context, Result, ensure};
 use comfy_table::{Table, presets};
 use serde_json::Value;
@@ -22,8 +22,8 @@ use tests::{Binaries, Host, Pool, build_probe, wait_until};
 const MEMORY: &str = "512MiB";
 const CMDLINE: &str = "wss=64M rate=20M disk=1";
 
-/// Migration options for the demo in the lab, where the emulated CPU needs seconds to hash the guest's memory.
-const IN_LAB: [&str; 2] = ["--policy", "must-finish"];
+/// Migration options for an emulated CPU, with which pre-copy may not converge.
+const EMULATED: [&str; 2] = ["--policy", "must-finish"];
 
 /// Timeout for each step of the demo; far above what a healthy pool needs.
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -39,12 +39,16 @@ fn programs() -> Result<PathBuf> {
     build::selected(&tests::binaries::POOL_PROGRAMS)
 }
 
+/// On a machine without KVM, installs or names the packages of the q35 machine before the build begins.
+fn prepare_emulation() -> Result<()> {
+    let Some(why) = machine::kvm_is_missing() else { return Ok(()) };
+    println!("{why}: the VM runs in QEMU with an emulated CPU, and not on the built-in hypervisor");
+    install(&[skip::tools::Q35])
+}
+
 /// Runs the demo and prints its measurements.
 pub fn run() -> Result<()> {
-    if let Some(why) = machine::kvm_is_missing() {
-        println!("{why}: the demo runs under QEMU emulation, which takes several minutes");
-        return lab::show("demo");
-    }
+    prepare_emulation()?;
     let folder = programs()?;
     let start = Instant::now();
     let _guard = Guard::start()?;
@@ -55,6 +59,7 @@ pub fn run() -> Result<()> {
         .name("demo")
         .hosts(0)
         .memory_verification(verification)
+        .emulated_without_kvm()
         .binaries(Binaries::in_dir(&folder)?)
         .start()?;
     let dir = pool.dir().to_owned();
@@ -78,7 +83,7 @@ pub fn run() -> Result<()> {
 
 /// Starts the demo pool, its VM and the web console, and keeps them running until the user presses Ctrl-C.
 pub fn keep() -> Result<()> {
-    let without_kvm = machine::kvm_is_missing();
+    prepare_emulation()?;
     // Only root's pool can have networks.
     if skip::Need::Root.is_met() {
         install(&[machine::NETWORK_TOOLS])?;
@@ -89,13 +94,11 @@ pub fn keep() -> Result<()> {
         .name("demo")
         .hosts(0)
         .qemu(tests::Accelerator::Kvm)
+        .emulated_without_kvm()
         .binaries(Binaries::in_dir(&folder)?)
         .start()?;
     make_pool(&mut pool)?;
-    match &without_kvm {
-        None => start_vm(&pool)?,
-        Some(why) => println!("\n{why}: this pool can store volumes but can't run VMs"),
-    }
+    start_vm(&pool)?;
     title("The pool is ready");
     let (mut console, address) = web::open(&pool)?;
     let port = address.rsplit(':').next().and_then(|rest| rest.split('/').next()).unwrap_or_default();
@@ -144,13 +147,16 @@ fn make_pool(pool: &mut Pool) -> Result<()> {
 
 fn start_vm(pool: &Pool) -> Result<()> {
     title("A VM with a replicated disk");
+    if pool.is_emulated() {
+        pool.wait_qemu()?;
+    }
     let kernel = build_probe()?;
     let kernel = kernel.to_str().context("the path of the probe guest is text")?;
     show(pool, &["image", "import", PROBE_IMAGE, kernel])?;
     show(pool, &["volume", "create", "web-disk", "--size", "16MiB", "--replicas", "3"])?;
     let create = ["vm", "create", "web", "--vcpus", "1", "--memory", MEMORY, "--disk", "web-disk"];
     let kernel = ["--kernel", PROBE_IMAGE, "--cmdline", CMDLINE, "--ha", "restart"];
-    show(pool, &[&create[..], &kernel[..]].concat())?;
+    show(pool, &[&create[..], &kernel[..], pool.probe_machine()].concat())?;
     show(pool, &["vm", "start", "web", "--host", "h3"])?;
     let guest = pool.wait_probe("web", PATIENCE, "writes memory and disk", |guest| {
         guest.pass >= 1 && guest.acked >= WRITES
@@ -170,15 +176,19 @@ fn migrate(pool: &Pool) -> Result<Migration> {
     title("A live migration from h3 to h2");
     let before = pool.probe("web")?;
     let mut arguments = vec!["vm", "migrate", "web", "--to", "h2"];
-    if build::is_prebuilt() {
-        arguments.extend(IN_LAB);
+    if build::is_prebuilt() || pool.is_emulated() {
+        arguments.extend(EMULATED);
     }
     println!("$ poolctl {}", arguments.join(" "));
     // Let `poolctl` write directly to the terminal, so that it draws its progress bar.
     build::run(&mut pool.poolctl_command(&arguments))?;
     let last = pool.items(&["migration", "list"])?.pop().context("the migration is listed")?;
     let record = pool.json(&["migration", "show", last["id"].as_str().context("it has an id")?])?;
-    ensure!(record["outcome"] == "done" && record["memory_proved"] == true, "the migration failed: {record}");
+    // QEMU does not hash memory.
+    ensure!(
+        record["outcome"] == "done" && record["memory_proved"] == !pool.is_emulated(),
+        "the migration failed: {record}"
+    );
     let after = pool.wait_beats("web", 3, PATIENCE)?;
     ensure!(after.boots == 1 && after.acked > before.acked, "the guest did not continue: {after:?}");
     Ok(Migration { record, before, after })
@@ -230,7 +240,10 @@ fn print_table(migration: &Migration, recovery: &Recovery) -> Result<()> {
     table.add_row([
         "downtime".to_owned(),
         format!("{:.1} ms", number("blackout_ms")?),
-        "hashes of guest memory equal on both sides".to_owned(),
+        match record["memory_proved"].as_bool() {
+            Some(true) => "hashes of guest memory equal on both sides".to_owned(),
+            _ => "the guest reports no error in its memory".to_owned(),
+        },
     ]);
     table.add_row([
         "sent".to_owned(),
