@@ -114,7 +114,10 @@ fn drive(config: &Config, target: &Target, pool: &Pool, recorder: &Recorder, vms
     let load = Workload { pool, recorder, vms, stop: &stop_load, seed: config.seed };
     std::thread::scope(|scope| {
         scope.spawn(|| watch_guests(pool, recorder, vms, &stop_looking));
-        let clients = [scope.spawn(|| load.migrate()), scope.spawn(|| load.change_objects())];
+        let clients = [
+            scope.spawn(|| load.migrate(crate::workload::MIGRATE_EVERY)),
+            scope.spawn(|| load.change_objects()),
+        ];
         let racers = [scope.spawn(|| load.race(0)), scope.spawn(|| load.race(1))];
         scope.spawn(|| load.watch_state());
         inject(config, target, pool, recorder, vms);

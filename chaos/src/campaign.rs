@@ -26,8 +26,9 @@ use crate::pace;
 use crate::people::People;
 use crate::plan::{FaultMix, Scale, Step};
 use crate::report::Report;
+use crate::soak;
 use crate::stamps::{self, Stamps};
-use crate::workload::Workload;
+use crate::workload::{MIGRATE_EVERY, Workload};
 
 /// Number of API clients that race to create and delete the same objects.
 const CLIENTS: u64 = 2;
@@ -122,8 +123,10 @@ pub fn run(config: &Config) -> Result<Report> {
     run_watched(config, |pool, recorder| {
         let has_people = matches!(config.course, FaultMix::Mixed | FaultMix::People { .. });
         let people = has_people.then(|| People::new(pool, recorder, &vms)).transpose()?;
-        if config.course == FaultMix::Redundant {
-            crate::redundant::prepare(pool)?;
+        match config.course {
+            FaultMix::Redundant => crate::redundant::prepare(pool)?,
+            FaultMix::Soak => soak::prepare(config, pool)?,
+            _ => {}
         }
         start_vms(config, pool, recorder, &vms)?;
         let mut model = Model::new(pool, recorder, OtherLoad::Campaign, config.seed);
@@ -131,7 +134,9 @@ pub fn run(config: &Config) -> Result<Report> {
             recorder.add(Seen::Part { part: Part::Faults });
             disturb(config, pool, recorder, &vms, people.as_ref(), &mut model);
         };
-        if config.routers {
+        if config.course == FaultMix::Soak {
+            crate::routers::watch(pool, recorder, || soak::run(config, pool, recorder, faults))??;
+        } else if config.routers {
             crate::routers::watch(pool, recorder, faults)?;
         } else {
             faults();
@@ -147,6 +152,7 @@ pub fn run(config: &Config) -> Result<Report> {
 pub fn run_watched(config: &Config, drive: impl FnOnce(&Pool, &Recorder) -> Result<()>) -> Result<Report> {
     let builder = if config.q35_vms > 0 { Pool::builder().qemu(Accelerator::Tcg) } else { Pool::builder() };
     let builder = if config.q35_vms == config.vms && config.vms > 0 { builder.emulated() } else { builder };
+    let builder = if config.course == FaultMix::Soak { builder.containers() } else { builder };
     run_watched_on(builder.network(Network::Namespaces), config, drive)
 }
 
@@ -220,7 +226,8 @@ fn disturb(
         // Skip this extra load in a campaign that injects only operator mistakes, since such a campaign measures how
         // fast the pool recovers.
         if !matches!(config.course, FaultMix::People { .. }) {
-            scope.spawn(move || load.migrate());
+            let pause = if config.course == FaultMix::Soak { soak::MIGRATE_EVERY } else { MIGRATE_EVERY };
+            scope.spawn(move || load.migrate(pause));
             scope.spawn(move || load.change_snapshots());
             for client in 0..CLIENTS {
                 scope.spawn(move || load.race(client));
@@ -229,7 +236,7 @@ fn disturb(
         // Run the model-checked workload only in campaigns that inject machine faults alone. One of the simulated
         // operator errors wipes a disk after checking that all volumes have other replicas; a volume that the workload
         // creates after that check might have none.
-        if config.course == FaultMix::Machines {
+        if matches!(config.course, FaultMix::Machines | FaultMix::Soak) {
             scope.spawn(|| pace::every(MODEL_STEP_EVERY, &stop_load, || model.step()));
         }
         scope.spawn(move || load.watch_state());
@@ -328,7 +335,10 @@ impl Faults<'_> {
                 Ok(struck) => active.push((own, struck)),
                 Err(error) => {
                     let text = format!("fault {own} ({}) found no victim: {error:#}", fault.kind());
-                    self.recorder.add(Seen::Note { text });
+                    self.recorder.add(match fault {
+                        Fault::MaintainAll => Seen::Stuck { what: format!("{error:#}") },
+                        _ => Seen::Note { text },
+                    });
                     if announced {
                         self.recorder.add(Seen::FaultEnds { number: own });
                     }

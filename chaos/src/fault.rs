@@ -144,6 +144,8 @@ pub enum Fault {
     Mistake { mistake: Mistake, nth: u64 },
     /// A fault or operation in a pool with two links and three zones.
     Redundant { case: Redundant, victim: Victim, away_ms: u64 },
+    /// `host maintain` takes all hosts in turn.
+    MaintainAll,
 }
 
 impl Fault {
@@ -199,6 +201,7 @@ impl Fault {
             Self::Redundant { case: Redundant::KillZone, .. } => "kill zone",
             Self::Redundant { case: Redundant::ShortenRecovery, .. } => "shorten recovery time",
             Self::Redundant { case: Redundant::Maintain, .. } => "maintain host",
+            Self::MaintainAll => "rolling maintenance",
             Self::Mistake { mistake, .. } => mistake.name(),
         }
     }
@@ -207,7 +210,11 @@ impl Fault {
     #[must_use]
     pub fn away_ms(self) -> u64 {
         match self {
-            Self::KillVm { .. } | Self::KillChild { .. } | Self::FlipBits { .. } | Self::Mistake { .. } => 0,
+            Self::MaintainAll
+            | Self::KillVm { .. }
+            | Self::KillChild { .. }
+            | Self::FlipBits { .. }
+            | Self::Mistake { .. } => 0,
             Self::KillDaemon { away_ms, .. }
             | Self::KillHost { away_ms, .. }
             | Self::StopHost { away_ms, .. }

@@ -55,6 +55,9 @@ struct Arguments {
     /// Fails links, zones and daemons of a pool with two links and three zones, with default timing.
     #[arg(long, conflicts_with_all = ["people", "timing", "gray"])]
     redundant: bool,
+    /// Runs everything at once on five well-filled hosts, and checks that their use of resources levels off.
+    #[arg(long, conflicts_with_all = ["people", "timing", "gray", "redundant", "hours", "hosts", "vms", "q35_vms"])]
+    soak: bool,
     /// Gives each host the router of a private network, and checks that none runs twice.
     #[arg(long, conflicts_with = "people")]
     routers: bool,
@@ -246,6 +249,9 @@ fn run_campaign(config: &Config) -> Result<Report> {
 }
 
 fn config_of(seed: u64, duration: Duration, dir: PathBuf, arguments: &Arguments) -> Config {
+    if arguments.soak {
+        return chaos::soak::config(seed, duration, dir);
+    }
     Config {
         seed,
         duration,

@@ -101,6 +101,10 @@ pub fn strike(pool: &Pool, vms: &[String], fault: Fault, announce: impl FnOnce(&
             strike_vm(process, fault)?
         }
         Fault::Mistake { mistake, .. } => bail!("{}: people make their mistakes themselves", mistake.name()),
+        Fault::MaintainAll => {
+            announce("all hosts");
+            redundant::maintain_all(pool).map(|()| Undo::Nothing)?
+        }
         Fault::ColdBoot { order, .. } => {
             announce("all hosts");
             cold_stop(pool, order, Host::kill9_host)?
@@ -283,6 +287,7 @@ fn strike_host(pool: &Pool, host: &Host, fault: Fault) -> Result<Undo> {
         | Fault::CutAllPower { .. }
         | Fault::Mistake { .. }
         | Fault::RebootSwitch { .. }
+        | Fault::MaintainAll
         | Fault::CutHalves { .. } => unreachable!("strikes no single host"),
     })
 }

@@ -96,6 +96,8 @@ pub enum Seen {
     Migration { vm: String, outcome: String, blackout_ms: Option<f64>, total_ms: Option<f64> },
     /// The number of probes so far that a network's router answered, and that a second one answered too.
     Router { network: String, answered: usize, twice: u32 },
+    /// A daemon, a host or the whole pool uses this amount of a resource.
+    Usage { resource: Resource, user: String, amount: u64 },
     /// An object, process or file remains after everything was deleted.
     Leftover { kind: String, name: String },
     /// A program exited unexpectedly or reported a broken invariant.
@@ -106,6 +108,26 @@ pub enum Seen {
     MemoryDiffers { text: String },
     /// A free-text annotation in the chaos run's timeline, meant for a human reader.
     Note { text: String },
+}
+
+/// Something of which a pool under constant load must not use more and more.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Resource {
+    /// Anonymous resident memory.
+    MemoryKib,
+    Descriptors,
+    Threads,
+    Processes,
+    LogBytesPerSecond,
+    /// Size of a backup of the pool state.
+    StateKib,
+    /// Usage as `disk list` reports it.
+    LiveDataKib,
+    /// The block store's files, including garbage.
+    StoreKib,
+    /// The rest of the data directory, such as the Raft log, log files and consoles.
+    OtherFilesKib,
 }
 
 /// A phase of a chaos run.

@@ -37,6 +37,8 @@ pub enum FaultMix {
     People { mistakes: Vec<Mistake>, times: u64 },
     /// Faults of links, zones and daemons that a redundant pool outlasts, and its maintenance.
     Redundant,
+    /// Gray faults and rolling maintenance, under the load of the [soak test](crate::soak).
+    Soak,
 }
 
 impl FaultMix {
@@ -50,6 +52,7 @@ impl FaultMix {
                 let step = move |fault| Step { gap_ms: scale.lost_ms, settle: true, fault, also: None };
                 Box::new(crate::redundant::faults(seed, scale.vms, scale.lost_ms).map(step))
             }
+            Self::Soak => Box::new(crate::soak::steps(Self::Gray.steps(seed, scale), scale)),
             Self::Mixed => Box::new(Plan::new(seed, scale).with_people()),
             Self::People { mistakes, times } => Box::new(only(mistakes, seed, *times).into_iter()),
         }

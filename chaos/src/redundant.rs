@@ -2,12 +2,13 @@
 
 use crate::fault::{Fault, Redundant, Victim};
 use crate::pace;
-use anyhow::{Context as _, Result};
+use anyhow::Result;
 use rand::{Rng as _, SeedableRng as _, rngs::StdRng, seq::SliceRandom as _};
 use std::time::Duration;
-use tests::{Host, Link, Pool};
+use tests::{Host, Link, Pool, wait::wait_for};
 
-const ZONES: &str = "abc";
+pub const ZONES: &str = "abc";
+const MAINTENANCE_DEADLINE: Duration = Duration::from_secs(600);
 
 pub fn prepare(pool: &Pool) -> Result<()> {
     pool.add_spare_link()?;
@@ -63,12 +64,22 @@ pub fn strike(pool: &Pool, host: &Host, case: Redundant) -> Result<()> {
             set_links(pool, host, false)?;
             pool.run("pool set recovery-time=5s").map(drop)
         }
-        Redundant::Maintain => {
-            let pid = host.daemon().context("its daemon does not run")?.pid;
-            let command = format!("kill -STOP {pid}; sleep 5; kill -CONT {pid}");
-            pool.json(&["host", "maintain", host.name(), "--no-reboot", "--run", &command]).map(drop)
-        }
+        Redundant::Maintain => maintain(pool, &[host.name()]),
     }
+}
+
+/// Runs `host maintain` for these hosts, or all, with a command that stops the host's daemon for a while.
+fn maintain(pool: &Pool, hosts: &[&str]) -> Result<()> {
+    let pids: String =
+        pool.hosts().iter().filter_map(|it| Some(format!("{}={};", it.name(), it.daemon()?.pid))).collect();
+    let script = format!(r#"{pids} eval "pid=\$$HOST"; kill -STOP $pid; sleep 5; kill -CONT $pid"#);
+    let mut command = pool.poolctl_command(&["host", "maintain", "--no-reboot", "--run", &script]);
+    tests::output::run(command.args(hosts), MAINTENANCE_DEADLINE)?.ok().map(drop)
+}
+
+/// Maintains all hosts in turn. Like an operator, it repeats the command if that stops at an obstacle.
+pub fn maintain_all(pool: &Pool) -> Result<()> {
+    wait_for(MAINTENANCE_DEADLINE, "all hosts are maintained", || maintain(pool, &[]).map(|()| true))
 }
 
 /// Also cleans up after a fault that has failed half way.

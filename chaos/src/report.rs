@@ -4,6 +4,7 @@ use serde::Serialize;
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
+use crate::checkers::growth::{Trend, trends};
 use crate::checkers::i6_bounded_recovery::{outages, recovery_times};
 use crate::checkers::i10_availability::{Effect, effects};
 use crate::checkers::{Violation, check_all};
@@ -64,6 +65,8 @@ pub struct Report {
     pub undisturbed_outage_ms_max: u64,
     /// Guest stalls, pauses and restarts, by kind of fault.
     pub effects: BTreeMap<String, Effect>,
+    /// The use of each resource over time, in a soak test.
+    pub trends: Vec<Trend>,
     /// Number of recorded calls of the racing API clients.
     pub calls: usize,
     /// Number of block reads and writes that the NBD clients made on the exported volume.
@@ -108,6 +111,7 @@ impl Report {
                 .max()
                 .unwrap_or(0),
             effects: effects(observations),
+            trends: trends(observations),
             calls: 0,
             block_calls: 0,
             model_reads: 0,
@@ -162,6 +166,9 @@ impl Report {
         line(format_args!("{:<32}  longest write stall  pauses  restarts", "fault"));
         for (fault, Effect { stall_ms_max, pauses, restarts }) in &self.effects {
             line(format_args!("{fault:<32}  {stall_ms_max:>16} ms  {pauses:>6}  {restarts:>8}"));
+        }
+        for trend in &self.trends {
+            line(format_args!("{trend}"));
         }
         for crash in &self.crashes {
             line(format_args!("CRASH {crash}"));

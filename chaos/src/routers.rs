@@ -18,13 +18,14 @@ struct Router {
 }
 
 /// Records the routers' answers while `disturb` runs. Then all must work again, and leave nothing when they are deleted.
-pub fn watch(pool: &Pool, recorder: &Recorder, disturb: impl FnOnce()) -> Result<()> {
+pub fn watch<T>(pool: &Pool, recorder: &Recorder, disturb: impl FnOnce() -> T) -> Result<T> {
     let (routers, stop) = (create(pool)?, AtomicBool::new(false));
     let record = || routers.iter().for_each(|router| router.record(recorder));
-    std::thread::scope(|scope| {
+    let result = std::thread::scope(|scope| {
         scope.spawn(|| pace::every(SAMPLE_INTERVAL, &stop, record));
-        disturb();
+        let result = disturb();
         stop.store(true, Ordering::Relaxed);
+        result
     });
     let removed = pool
         .wait_hosts_up()
@@ -34,7 +35,7 @@ pub fn watch(pool: &Pool, recorder: &Recorder, disturb: impl FnOnce()) -> Result
         recorder.add(Seen::Stuck { what: format!("the routers after the last fault: {error:#}") });
     }
     record();
-    Ok(())
+    Ok(result)
 }
 
 fn create(pool: &Pool) -> Result<Vec<Router>> {

@@ -27,7 +27,7 @@ use crate::pace;
 pub const VOLUME: &str = "chaos-stamped";
 /// Number of volume blocks that the clients use; few, so that their reads and writes contend.
 const BLOCKS: u64 = 6;
-const BLOCK_BYTES: usize = 4096;
+pub(crate) const BLOCK_BYTES: usize = 4096;
 /// Number of concurrent clients.
 pub const CLIENTS: u64 = 2;
 /// Pause between two calls of a client.
@@ -155,7 +155,7 @@ pub fn read_back(pool: &Pool, recorder: &Recorder) -> Result<()> {
 }
 
 /// Returns the content of a block written with the given stamp. All its words differ, so that a torn block is detected.
-fn content(stamp: u64) -> Vec<u8> {
+pub(crate) fn content(stamp: u64) -> Vec<u8> {
     let words = 0..(BLOCK_BYTES / size_of::<u64>()) as u64;
     words.flat_map(|word| if stamp == 0 { 0 } else { stamp.wrapping_add(word << 48) }.to_le_bytes()).collect()
 }

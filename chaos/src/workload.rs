@@ -13,13 +13,16 @@ use crate::observation::{Answer, Asked, Recorder, Seen};
 use crate::pace;
 
 /// Pause between two migrations, so that the guest also runs undisturbed for a moment.
-const MIGRATE_EVERY: Duration = Duration::from_millis(700);
+pub const MIGRATE_EVERY: Duration = Duration::from_millis(700);
 /// Pause between two API calls with which a workload client creates or deletes objects.
 const CHANGE_EVERY: Duration = Duration::from_millis(1500);
 /// Kernel command line of the short-lived VMs that clients race to create and delete; a near-idle workload.
 const RACER_CMDLINE: &str = "wss=1M rate=1M busy=1";
 /// Maximum number of objects that an API client keeps at once; the oldest is deleted first.
 const OBJECTS_MAX: usize = 4;
+
+/// One in this many state queries lists all tasks. A full history would otherwise make up most of a long timeline.
+const ALL_TASKS_EVERY: usize = 30;
 
 /// The objects that several clients create and delete concurrently; few, so that calls contend.
 const RACED: [&str; 4] = ["volume chaos-race1", "volume chaos-race2", "vm chaos-racer1", "vm chaos-racer2"];
@@ -48,9 +51,9 @@ pub struct Workload<'a> {
 
 impl Workload<'_> {
     /// Repeatedly migrates a random VM to a random host.
-    pub fn migrate(self) {
+    pub fn migrate(self, pause: Duration) {
         let mut random = StdRng::seed_from_u64(self.seed ^ 1);
-        pace::every(MIGRATE_EVERY, self.stop, || {
+        pace::every(pause, self.stop, || {
             let Some(vm) = self.vms.choose(&mut random) else { return };
             let target = self.pool.host(random.random_range(0..self.pool.hosts().len())).name();
             let Ok(output) = self.pool.poolctl(&["vm", "migrate", vm, "--to", target, "-o", "json"]) else {
@@ -181,8 +184,10 @@ impl Workload<'_> {
 
     /// Periodically records tasks, volume epochs and VM placements.
     pub fn watch_state(self) {
+        let mut rounds = (0..ALL_TASKS_EVERY).cycle();
         pace::every(CHANGE_EVERY, self.stop, || {
-            record_state(self.pool, self.recorder);
+            let tasks = if rounds.next() == Some(0) { "task list" } else { "task list --last 30" };
+            record_state_with(self.pool, self.recorder, tasks);
             record_placements(self.pool, self.recorder, self.vms);
         });
     }
@@ -190,9 +195,13 @@ impl Workload<'_> {
 
 /// Records the pool's tasks, volume epochs and leader, as reported by whichever host answers.
 pub fn record_state(pool: &Pool, recorder: &Recorder) {
+    record_state_with(pool, recorder, "task list");
+}
+
+fn record_state_with(pool: &Pool, recorder: &Recorder, task_list: &str) {
     let text =
         |value: &serde_json::Value| value.as_str().map_or_else(|| value.to_string(), ToOwned::to_owned);
-    if let Ok(list) = pool.json(&["task", "list"]) {
+    if let Ok(list) = pool.run(task_list) {
         for task in list["items"].as_array().into_iter().flatten() {
             recorder.add(Seen::Task {
                 id: text(&task["id"]),

@@ -58,9 +58,13 @@ impl<'a> Injected<'a> {
             (Fault::Redundant { case: Redundant::KillZone | Redundant::ShortenRecovery, .. }, ..) => {
                 Scope::Pool
             }
-            (Fault::CutOneWay { .. } | Fault::CutPair { .. } | Fault::Redundant { .. }, ..) => {
-                Scope::Link(self.from_ms)
-            }
+            (
+                Fault::CutOneWay { .. }
+                | Fault::CutPair { .. }
+                | Fault::Redundant { .. }
+                | Fault::MaintainAll,
+                ..,
+            ) => Scope::Link(self.from_ms),
             (_, Some("host"), Some(name)) => Scope::Host(name),
             (_, Some("vm"), Some(name)) => Scope::Vm(name),
             _ => Scope::Pool,

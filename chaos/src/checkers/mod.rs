@@ -1,6 +1,7 @@
 //! The invariants of a pool, one file each, as pure functions over observations.
 
 pub mod blocks;
+pub mod growth;
 pub mod i10_availability;
 pub mod i1_single_copy;
 pub mod i2_epoch_fence;
@@ -41,8 +42,9 @@ impl Violation {
 pub type Checker = fn(&[Observation]) -> Vec<Violation>;
 
 /// All invariant checkers that run on a timeline.
-pub const ALL: [Checker; 12] = [
+pub const ALL: [Checker; 13] = [
     blocks::check,
+    growth::check,
     i1_single_copy::check,
     i2_epoch_fence::check,
     i3_linearizable::check,

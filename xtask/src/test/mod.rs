@@ -263,6 +263,12 @@ static STEPS: &[Step] = &[
     })
     .needs(PROGRAMS)
     .long(),
+    Step::new("long-soak", "everything at once on five hosts, whose use of resources must level off", || {
+        ["guest", "busybox"].into_iter().try_for_each(machine::prepare_recipe)?;
+        chaos(&["--soak", "--minutes", "25"])
+    })
+    .needs(PROGRAMS)
+    .long(),
     Step::new("long-lab", "all usual lab scenarios", || lab::run::<&str>(&[], Profile::Release)).long(),
 ];
 
