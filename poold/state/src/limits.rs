@@ -5,6 +5,9 @@ pub use types::limits::pool::*;
 /// Time for which a restore waits for a target that is away. restic waits for half as long.
 pub const RESTORE_OUTAGE_MS_MAX: u64 = 30 * 60_000;
 
+/// Usage from which a disk gets new replicas only if no emptier one can, because overwrites become costly above it.
+pub const STORE_FILLED_PERCENT: u64 = 70;
+
 /// Maximum number of firewall rule sets, of rules in one, and of rule sets that a VM names.
 pub const RULE_SETS_MAX: usize = 256;
 pub const FIREWALL_RULES_MAX: usize = 64;

@@ -8,7 +8,7 @@ use super::{cpu_profiles, huge_pages, qemu::qemu_obstacles, reservations::Reserv
 use crate::{
     apply::{network::host_reports::unready_networks, placement::migration_limits::MigrationCounts},
     features::Feature,
-    limits::STORE_STEP_PERCENT,
+    limits::{STORE_FILLED_PERCENT, STORE_STEP_PERCENT},
     rejection::{ClusterRejection, MemoryRejection, NetworkRejection, PcRejection, Rejection, VmRejection},
     spec::VmSpec,
     state::{
@@ -348,7 +348,8 @@ impl PoolState {
     }
 
     /// Returns the stores that accept replicas, emptiest first. Half of the space that their thin volumes may still
-    /// take counts as used. Stores that are about equally full are ordered by replica count.
+    /// take counts as used, but stores that are in fact well filled come last. Stores that are about equally full are
+    /// ordered by replica count.
     pub(crate) fn replica_stores(&self) -> Vec<StoreId> {
         let mut loads: BTreeMap<StoreId, _> = self
             .stores()
@@ -369,7 +370,9 @@ impl PoolState {
             let percent = space.map_or(0, |it| {
                 it.percent() + permille(provisioned.saturating_sub(it.used.0), it.capacity.0) / 20
             });
-            (percent / STORE_STEP_PERCENT, count, id)
+            let filled =
+                space.map(|it| it.percent()).filter(|it| counts_sizes && *it >= STORE_FILLED_PERCENT);
+            (filled.map(|it| it / STORE_STEP_PERCENT), percent / STORE_STEP_PERCENT, count, id)
         });
         stores.into_iter().map(|(id, _)| id).collect()
     }

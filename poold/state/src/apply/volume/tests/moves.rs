@@ -147,6 +147,22 @@ fn thin_volumes_do_not_all_go_to_a_new_disk() {
 }
 
 #[test]
+fn large_thin_volumes_do_not_push_new_ones_onto_a_filled_disk() {
+    let mut pool = Pool::new(1);
+    let host = pool.hosts()[0];
+    (0..2).for_each(|_| _ = create(&mut pool, 100, 1));
+    let second = disk(&mut pool, host, "/b");
+    for (first_percent, second_percent, expected) in
+        [(5, 60, second), (5, 70, host.into()), (72, 82, host.into())]
+    {
+        fill_first(&mut pool, host, first_percent);
+        fill(&mut pool, second, second_percent);
+        let volume = create(&mut pool, 1, 1);
+        assert_eq!(replicas(&pool, volume), [expected], "{first_percent}% and {second_percent}%");
+    }
+}
+
+#[test]
 fn the_least_redundant_volume_is_repaired_first() {
     let mut pool = Pool::new(4);
     let (three, two) = (create(&mut pool, 1, 3), create(&mut pool, 1, 2));
