@@ -94,8 +94,8 @@ fn scrub_progress(state: &PoolState, volume: &Volume, seen: &ObservedScrub) -> O
     })
 }
 
-/// Reports this host's import and export sessions as failed if they are not in `known`, which means that the daemon has
-/// restarted since they began. Snapshot copies are exempt, because they simply start again.
+/// Reports this host's import and export sessions as failed if they are not in `known`, which means that their client or
+/// their daemon has gone. Snapshot copies are exempt, because they simply start again.
 #[must_use]
 pub fn reconcile_transfer_sessions(
     state: &PoolState,
@@ -111,7 +111,9 @@ pub fn reconcile_transfer_sessions(
         }
     };
     let end = |(volume, transfer_session): (_, TransferSession)| {
-        let end = TransferEnd::Failed { problem: "the daemon that ran its task was restarted".to_owned() };
+        let end = TransferEnd::Failed {
+            problem: "its client has disconnected, or its daemon was restarted".to_owned(),
+        };
         HostAction::Report(Command::Volume(VolumeCommand::EndTransferSession {
             volume,
             key: transfer_session.key,

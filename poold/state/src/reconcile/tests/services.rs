@@ -87,7 +87,8 @@ fn a_loan_that_the_daemon_does_not_know_is_ended() {
     assert_eq!(reports(&pool), []);
     let key = TransferKey(8);
     let crate::Outcome::Volume(volume) = pool.accept(import("forgotten", key)) else { panic!("a volume") };
-    let end = TransferEnd::Failed { problem: "the daemon that ran its task was restarted".into() };
+    let end =
+        TransferEnd::Failed { problem: "its client has disconnected, or its daemon was restarted".into() };
     let report = Command::Volume(VolumeCommand::EndTransferSession { volume, key, end });
     assert_eq!(reports(&pool), [HostAction::Report(report.clone())]);
     pool.accept(report);
