@@ -105,10 +105,4 @@ impl HostLease {
         (used_ns >= missed_ns || self.ttl_ns_max < 2 * missed_ns)
             .then_some(self.renew_ns / RETRIES_PER_RENEWAL)
     }
-
-    /// Forces a lease renewal on the next tick, even if the last one was recent. For callers that schedule renewals
-    /// themselves.
-    pub fn renew_on_next_tick(&mut self) {
-        self.next_send_ns = None;
-    }
 }

@@ -101,10 +101,9 @@ impl Leases {
             let Some(node) = self.net.node(id) else { continue };
             self.lead(id, &node);
             let mut host = self.host(id);
-            if host.lease.retry_ns(now_ns()).is_some_and(|delay| now_ns() >= sent_ns + delay) {
-                host.lease.renew_on_next_tick();
-            }
-            if !host.lease.handle(now_ns(), HostLeaseEvent::Tick).is_empty() {
+            // As in the daemon, a retry does not shift the periodic renewals.
+            let is_periodic = !host.lease.handle(now_ns(), HostLeaseEvent::Tick).is_empty();
+            if is_periodic || host.lease.retry_ns(now_ns()).is_some_and(|delay| now_ns() >= sent_ns + delay) {
                 sent_ns = now_ns();
                 TestRuntime::spawn(self.clone().renew(id, host.id, node));
             }

@@ -33,8 +33,6 @@ fn a_host_renews_at_its_interval_whether_or_not_it_is_answered() {
     assert!(!sent(&mut lease, 5_999));
     assert!(sent(&mut lease, 6_000));
     assert!(sent(&mut lease, 90_000), "after a sleep at once");
-    lease.renew_on_next_tick();
-    assert!(sent(&mut lease, 90_001) && !sent(&mut lease, 90_002));
 }
 
 #[test]
