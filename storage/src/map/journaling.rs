@@ -34,25 +34,24 @@ impl Maps {
         self.missing_for(page_key(tree, number))
     }
 
-    /// Restores a tree's deltas from the next pages of its journal.
+    /// Restores a tree's deltas from the next page of its journal.
     ///
     /// # Errors
-    /// Fails if a page is unavailable. The tree's content is then unknown.
+    /// Fails if the page is unavailable. The tree's content is then unknown.
     pub fn read_journal(
         &mut self,
         reader: &dyn PageReader,
         tree: TreeId,
-        pages: Range<u64>,
+        number: u64,
     ) -> Result<(), MapError> {
         self.journals.change(tree, |journal| {
-            journal.pages =
-                if journal.pages.is_empty() { pages.start } else { journal.pages.start }..pages.end;
+            journal.pages = if journal.pages.is_empty() { number } else { journal.pages.start }..number + 1;
         });
-        for key in pages.map(|number| page_key(tree, number)) {
-            if !self.load(reader, key)? {
-                return Err(MapError::Page { key, source: PageError::OutOfPlace });
-            }
-            let Some(slot) = self.pages.remove(&key) else { continue };
+        let key = page_key(tree, number);
+        if !self.load(reader, key)? {
+            return Err(MapError::Page { key, source: PageError::OutOfPlace });
+        }
+        if let Some(slot) = self.pages.remove(&key) {
             let records = slot
                 .page
                 .journal_records()

@@ -486,7 +486,7 @@ proptest! {
                     maps = Maps::new(maps.roots().clone(), maps.live().clone(), pages_max);
                     maps.held.count(TREE, 0, held);
                     maps.enable_journals(delta_bytes);
-                    journal.into_iter().for_each(|(tree, pages)| maps.read_journal(&disk, tree, pages).unwrap());
+                    journal.into_iter().for_each(|(tree, pages)| pages.for_each(|page| maps.read_journal(&disk, tree, page).unwrap()));
                     prop_assert_eq!(maps.recount(&disk), []);
                     prop_assert_eq!(maps.live(), &live);
                 }

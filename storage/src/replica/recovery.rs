@@ -34,7 +34,7 @@ impl Reader {
             self.change(|catalog| {
                 for (tree, number) in group {
                     if !damaged.contains(&tree)
-                        && let Err(error) = catalog.maps.read_journal(self.pages(), tree, number..number + 1)
+                        && let Err(error) = catalog.maps.read_journal(self.pages(), tree, number)
                         && Rule::JournalIsWhole.holds()
                     {
                         catalog.lose_journal(&error);
