@@ -27,5 +27,7 @@ pub use replica::{
     COMPARED_BYTES, Condition, PIECE_BYTES, Pressure, RepairCounts, ReplicaProgress, StoreError,
     StoredReplica, Usage,
 };
-pub use server::{CLIENT_SOCKETS, ReplicaOptions, ReplicaPort, ReplicaServer, default_server_threads};
+pub use server::{
+    CLIENT_SOCKETS, ReplicaOptions, ReplicaPort, ReplicaServer, crypto_provider, default_server_threads,
+};
 pub use types::*;

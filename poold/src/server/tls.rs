@@ -66,11 +66,7 @@ pub type Secured = TlsStream<TrackedStream>;
 /// Fails if the identity is unusable.
 pub fn server_config(identity: &HostIdentity) -> Result<ServerConfig, TlsError> {
     // Disks are imported and exported through these connections, so prefer the cheapest cipher, as the replica links do.
-    let mut provider = ring::default_provider();
-    provider
-        .cipher_suites
-        .sort_by_key(|suite| suite.suite() != rustls::CipherSuite::TLS13_AES_128_GCM_SHA256);
-    let provider = Arc::new(provider);
+    let provider = Arc::new(poold_host::replica::crypto_provider());
     let mut roots = RootCertStore::empty();
     for certificate in CertificateDer::pem_slice_iter(identity.ca_pem.as_bytes()) {
         roots.add(certificate?)?;

@@ -21,7 +21,7 @@ pub use inspect::inspect;
 pub use port::ReplicaPort;
 #[cfg(test)]
 pub(crate) use quic::fingerprint_of_pem;
-pub use quic::{CLIENT_SOCKETS, ClientEndpoint, QuicError};
+pub use quic::{CLIENT_SOCKETS, ClientEndpoint, QuicError, crypto_provider};
 pub use superblock::{log_id, reset_log_id};
 pub use thread::default_server_threads;
 

@@ -39,7 +39,7 @@ mod unclaimed;
 pub use super::medium::memory_behind;
 pub use inventory::inventories;
 pub use labels::{Label, Labels};
-pub use storage::{default_server_threads, heap};
+pub use storage::{crypto_provider, default_server_threads, heap};
 pub use stores::{StoreFacts, Stores};
 pub use unclaimed::note_recovery;
 

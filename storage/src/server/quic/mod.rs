@@ -125,9 +125,10 @@ pub(crate) fn fingerprint_of_pem(pem: &[u8]) -> Option<CertificateFingerprint> {
     Some(fingerprint(&CertificateDer::from_pem_slice(pem).ok()?))
 }
 
-/// Returns the client's crypto provider, which prefers AES-128; all servers support it. Each block is encrypted once
+/// Returns a crypto provider that prefers AES-128; all servers support it. Each block is encrypted once
 /// per remote replica, and AES-256 needs 40% more rounds.
-fn provider() -> CryptoProvider {
+#[must_use]
+pub fn crypto_provider() -> CryptoProvider {
     let mut provider = ring::default_provider();
     provider.cipher_suites.sort_by_key(|suite| suite.suite() != CipherSuite::TLS13_AES_128_GCM_SHA256);
     provider
@@ -180,7 +181,7 @@ impl ClientEndpoint {
     ) -> Result<quinn::Connection, QuicError> {
         let failed = |cause: String| QuicError { address, cause };
         let algorithms = ring::default_provider().signature_verification_algorithms;
-        let mut tls = rustls::ClientConfig::builder_with_provider(Arc::new(provider()))
+        let mut tls = rustls::ClientConfig::builder_with_provider(Arc::new(crypto_provider()))
             .with_protocol_versions(&[&rustls::version::TLS13])
             .map_err(|error| failed(error.to_string()))?
             .dangerous()
