@@ -61,12 +61,12 @@ impl crate::Disk for PatchedImage {
         let mut bytes = vec![0; len];
         self.file.read_exact_at(&mut bytes, offset).unwrap();
         for (at, changed) in &self.changes {
-            for (at, byte) in (*at..).zip(changed) {
-                if let Some(at) =
-                    at.checked_sub(offset).and_then(|at| bytes.get_mut(usize::try_from(at).unwrap()))
-                {
-                    *at = *byte;
-                }
+            let distance = |from: u64, to: u64| usize::try_from(to.saturating_sub(from)).unwrap();
+            if let Some((to, from)) =
+                bytes.get_mut(distance(offset, *at)..).zip(changed.get(distance(*at, offset)..))
+            {
+                let len = to.len().min(from.len());
+                to[..len].copy_from_slice(&from[..len]);
             }
         }
         done(Ok(Bytes::from(bytes)));
