@@ -71,7 +71,10 @@ fn the_examples_work_also_while_the_ca_is_replaced() -> Result<()> {
     let desk = ExampleDir::new(&pool)?;
     std::os::unix::fs::symlink(skip::program("grpcurl"), desk.folder.path().join("venv/bin/grpcurl"))?;
     desk.run_examples("pip", &address, "")?;
-    desk.run_examples("python3", &address, "")?;
+    for example in examples::of(&["python3"])?.iter().filter(|it| it.place.starts_with(PAGE)) {
+        // The shell expands the pattern of the `.proto` files.
+        desk.run("sh", &["-c".to_owned(), format!("venv/bin/{}", example.words.join(" "))])?;
+    }
     // Run the example clients before and during a CA rotation. They trust only the old CA and must keep working.
     for change in [None, Some(["pool", "ca", "rotate"])] {
         if let Some(change) = change {
