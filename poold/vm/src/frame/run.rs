@@ -238,10 +238,15 @@ pub trait Run: Workload {
 
     /// Replies to a request with the process's current status, or with the error if the request was refused.
     fn answer(&self, reply: Reply, done: Result<(), Refusal>) {
-        self.publish();
         if let Err(refusal) = &done {
             tracing::warn!(%refusal, "refused");
         }
+        self.answer_quietly(reply, done);
+    }
+
+    /// Like [`Self::answer`], for a periodic request whose refusal is normal.
+    fn answer_quietly(&self, reply: Reply, done: Result<(), Refusal>) {
+        self.publish();
         // Ignore a send error: a daemon that has disconnected repeats its request.
         let _ = reply.send(done.map(|()| self.frame().status.borrow().clone()));
     }

@@ -318,7 +318,7 @@ impl Workload for Process {
             VmRequest::CommitProposed(migration, reply) => self.commit_proposed(migration, reply),
             VmRequest::OfferHandover(request, reply) => {
                 let done = self.offer_handover(&request);
-                self.answer(reply, done);
+                self.answer_quietly(reply, done);
             }
             VmRequest::WithdrawMigration(migration, reply) => self.withdraw_migration(migration, reply),
             VmRequest::Outcome(request, reply) => self.outcome(request, reply),
