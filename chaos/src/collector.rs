@@ -1,11 +1,12 @@
 //! Observes all VM instances independently of the daemons, through `/proc` and each VM process's socket.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::fs::File;
 use std::io::Read;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
+use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use test_clients::machine::Machine;
@@ -38,6 +39,7 @@ impl Collector<'_> {
     /// `ticks` is only used for timed waits: the campaign holds its sender and never sends.
     pub fn run(self, ticks: &Receiver<()>) {
         let mut numbers = HashMap::new();
+        let printed = &Printed::default();
         std::thread::scope(|scope| {
             while !self.stop.load(Ordering::Relaxed) {
                 for (host, process) in self.processes() {
@@ -50,7 +52,7 @@ impl Collector<'_> {
                     let copy = CopyId { vm: process.vm, epoch: process.epoch, host, process: number };
                     self.scan(&copy, &process);
                     if is_new {
-                        scope.spawn(move || Tail { collector: self, copy, process }.run());
+                        scope.spawn(move || Tail { collector: self, copy, process, printed }.run());
                     }
                 }
                 if matches!(ticks.recv_timeout(SCAN_EVERY), Err(RecvTimeoutError::Disconnected)) {
@@ -90,7 +92,11 @@ struct Tail<'a> {
     collector: Collector<'a>,
     copy: CopyId,
     process: VmProcess,
+    printed: &'a Printed,
 }
+
+/// The VM, offset and text of each console line so far.
+type Printed = Mutex<HashSet<(u64, u64, String)>>;
 
 impl Tail<'_> {
     fn run(self) {
@@ -152,7 +158,15 @@ impl Tail<'_> {
         was_fenced: &mut Option<bool>,
     ) -> anyhow::Result<()> {
         let piece = machine.console(console.next_offset)?;
-        for (offset, line) in console.feed(piece.offset, &piece.data) {
+        let mut lines = console.feed(piece.offset, &piece.data);
+        // A migration carries the console along. Recording it again would leave the guest unobserved for seconds.
+        let mut printed = self.printed.lock().unwrap_or_else(PoisonError::into_inner);
+        lines.retain(|(offset, line)| {
+            console.has_new_line |= printed.insert((self.copy.vm, *offset, line.clone()));
+            console.has_new_line
+        });
+        drop(printed);
+        for (offset, line) in lines {
             if let Some(line) = parse_line(&line).and_then(guest_line) {
                 self.collector.recorder.add(Seen::Guest { copy: self.copy.clone(), offset, line });
             }
@@ -199,6 +213,8 @@ pub(crate) fn guest_line(line: Line) -> Option<GuestLine> {
 struct Console {
     next_offset: u64,
     partial: Vec<u8>,
+    /// Whether the output has gone beyond that of earlier instances.
+    has_new_line: bool,
 }
 
 impl Console {

@@ -32,15 +32,36 @@ pub(super) fn by_vm(observations: &[Observation]) -> BTreeMap<u64, Vec<Vec<Line<
         copies.sort_by_key(|lines| (lines[0].copy.epoch, lines[0].at_ms));
         for index in (1..copies.len()).rev() {
             let (earlier, rest) = copies.split_at_mut(index);
-            let inherited = earlier.iter().map(|lines| common_start(lines, &rest[0])).max().unwrap_or(0);
-            rest[0].drain(..inherited);
+            for lines in earlier {
+                let inherited = common_start(lines, &rest[0]);
+                rest[0].drain(..inherited);
+            }
         }
         copies.retain(|lines| !lines.is_empty());
     }
     vms
 }
 
+/// Returns the number of lines at the start of `later` that `earlier` has at the same offsets.
 fn common_start(earlier: &[Line<'_>], later: &[Line<'_>]) -> usize {
-    let pairs = earlier.iter().zip(later);
+    let Some(first) = later.first() else { return 0 };
+    let pairs = earlier.iter().skip_while(|line| line.offset < first.offset).zip(later);
     pairs.take_while(|(a, b)| a.offset == b.offset && a.line == b.line).count()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::examples::{acked, copy, guest};
+    use super::*;
+
+    #[test]
+    fn lines_belong_to_their_first_instance_even_if_the_next_has_only_the_last_ones() {
+        let printed = [(1, 1..4), (2, 3..6), (3, 2..7)].map(|(epoch, offsets)| {
+            Vec::from_iter(offsets.map(|offset| guest(epoch, &copy(epoch, "h1"), offset, acked(offset))))
+        });
+        let observations = printed.concat();
+        let lines = by_vm(&observations).into_values().flatten().flatten();
+        let owners = Vec::from_iter(lines.map(|line| (line.copy.epoch, line.offset)));
+        assert_eq!(owners, [(1, 1), (1, 2), (1, 3), (2, 4), (2, 5), (3, 6)]);
+    }
 }
