@@ -4,6 +4,7 @@
 //! |---|---|
 //! | at most one other host or one link is faulty, and two healthy replicas are in sync | no pause or restart; writes stall for 10 s |
 //! | a switch reboots | no restart; a guest resumes 5 s after its host is back in a quorum |
+//! | the same during a handover, if that quorum lacks two in-sync replicas | it writes 10 s after they are back |
 //! | the guest's host loses its storage link | it writes again after 45 s |
 //! | a host stays off after a blackout | it writes again after 60 s |
 //!
@@ -129,13 +130,13 @@ fn excess(
     match faults {
         [Injected { fault: Fault::RebootSwitch { .. }, from_ms, .. }] => {
             return restart.or_else(|| {
-                let late_ms = gap.paused_until_ms?.checked_sub(back_in_quorum_ms(
-                    observations,
-                    hosts,
-                    gap,
-                    *from_ms,
-                )?)?;
-                (late_ms > RESUME_MS_MAX).then(|| format!("resumed {late_ms} ms after its host was back"))
+                let (resumed_ms, back_ms) =
+                    (gap.paused_until_ms?, back_in_quorum_ms(observations, hosts, gap, *from_ms)?);
+                let writable_ms = replicas_back_ms(observations, name, *from_ms)
+                    .filter(|at_ms| *at_ms > back_ms && gap.targets.values().any(Option::is_some));
+                let due_ms = writable_ms.map_or(back_ms + RESUME_MS_MAX, |at_ms| at_ms + STALL_MS_MAX);
+                (resumed_ms > due_ms)
+                    .then(|| format!("resumed {} ms after its host was back", resumed_ms - back_ms))
             });
         }
         [Injected { fault: Fault::Gray { gray: Gray::Blackout, .. }, .. }] => return stall(BLACKOUT_MS_MAX),
@@ -147,16 +148,10 @@ fn excess(
     let matters = |scope: &Scope<'_>| !matches!(scope, Scope::Vm(other) if *other != name);
     let sick: BTreeSet<Scope<'_>> = faults.iter().map(|it| it.scope()).filter(matters).collect();
     let is_tolerable = sick.len() <= 1 && sick.iter().all(|it| matches!(it, Scope::Link(_) | Scope::Host(_)));
-    let disk = format!("{name}-disk");
     // Take the in-sync set from before the fault, so that evicting healthy replicas is no excuse.
     let before_ms = faults.first().map_or(gap.from_ms, |it| it.from_ms);
-    let healthy =
-        observations.iter().rev().filter(|it| it.at_ms <= before_ms).find_map(|it| match &it.seen {
-            Seen::InSync { volume, hosts, .. } if *volume == disk => {
-                Some(hosts.iter().filter(|host| !sick.contains(&Scope::Host(host))).count())
-            }
-            _ => None,
-        });
+    let healthy = in_sync_hosts(observations, name, before_ms)
+        .map(|hosts| hosts.iter().filter(|host| !sick.contains(&Scope::Host(host))).count());
     // A guest that is paused for a migration needs its daemon.
     let only_lacks_daemon = gap.targets.is_empty()
         && faults.iter().all(|it| matches!(it.fault, Fault::KillDaemon { .. } | Fault::StopDaemon { .. }));
@@ -168,6 +163,22 @@ fn excess(
     restart
         .or_else(|| gap.paused_until_ms.map(|_| "was paused".to_owned()))
         .or_else(|| stall(if has_spare_link { LINK_STALL_MS_MAX } else { STALL_MS_MAX }))
+}
+
+/// Returns the hosts with an in-sync replica of a VM's disk at `at_ms`.
+fn in_sync_hosts<'a>(observations: &'a [Observation], vm: &str, at_ms: u64) -> Option<&'a Vec<String>> {
+    let disk = format!("{vm}-disk");
+    observations.iter().rev().filter(|it| it.at_ms <= at_ms).find_map(|it| match &it.seen {
+        Seen::InSync { volume, hosts, .. } if *volume == disk => Some(hosts),
+        _ => None,
+    })
+}
+
+/// Returns when the ports of two such hosts had returned.
+fn replicas_back_ms(observations: &[Observation], vm: &str, from_ms: u64) -> Option<u64> {
+    let hosts = in_sync_hosts(observations, vm, from_ms)?;
+    let is_port = |it: &&Observation| matches!(&it.seen, Seen::PortReturned { host } if hosts.contains(host));
+    observations.iter().filter(|it| it.at_ms >= from_ms).filter(is_port).nth(1).map(|it| it.at_ms)
 }
 
 fn is_on_sick_host(gap: &Interruption<'_>, faults: &[Injected<'_>]) -> bool {
@@ -327,6 +338,24 @@ mod tests {
         assert_eq!(found(&switch, 40_000, &resumed(35_000)), "");
         assert!(found(&switch, 40_000, &resumed(35_001)).contains("resumed 5001 ms"));
         assert!(found(&switch, 40_000, &reboot()).contains("was restarted"));
+    }
+
+    #[test]
+    fn only_an_interrupted_handover_may_wait_for_replicas_after_a_switch_reboot() {
+        let switch = [(Fault::RebootSwitch { order: 0, apart_ms: 0, away_ms: 0 }, "all hosts")];
+        let port = |at_ms, host: &str| at(at_ms, Seen::PortReturned { host: host.to_owned() });
+        let scan = |from_ms, vcpu_ns| at(from_ms, Seen::Copy { copy: copy(2, "h2"), from_ms, vcpu_ns });
+        let is_accepted = |replica: &str, target_ns, stall_ms| {
+            let (volume, hosts) = ("a-disk".to_owned(), vec!["h1".to_owned(), replica.to_owned()]);
+            let in_sync = Seen::InSync { volume, hosts, revision: 1, id: 1, epoch: 1, isr_version: 1 };
+            let mut seen = vec![at(0, in_sync), scan(1_200, 0), scan(1_400, target_ns), lease(11_000, true)];
+            seen.extend([port(20_000, "h1"), port(20_000, "h2"), port(30_000, "h3")]);
+            found(&switch, stall_ms, &seen).is_empty()
+        };
+        assert!(is_accepted("h3", 50_000_000, 39_000));
+        assert!(!is_accepted("h3", 50_000_000, 39_001));
+        assert!(!is_accepted("h2", 50_000_000, 24_001));
+        assert!(!is_accepted("h3", 0, 24_001));
     }
 
     #[test]
