@@ -3,6 +3,7 @@
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
+use std::collections::VecDeque;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
@@ -108,11 +109,16 @@ impl Workload<'_> {
         create: impl Fn(usize) -> (String, Option<Output>),
         delete: impl Fn(usize) -> (String, Option<Output>),
     ) {
-        let (mut oldest, mut next) = (0, 0);
+        let (mut existing, mut next) = (VecDeque::new(), 0);
         pace::every(CHANGE_EVERY, self.stop, || {
-            let deletes = next - oldest >= OBJECTS_MAX;
-            let (object, output) = if deletes { delete(oldest) } else { create(next) };
-            *(if deletes { &mut oldest } else { &mut next }) += 1;
+            let oldest = if existing.len() >= OBJECTS_MAX { existing.pop_front() } else { None };
+            let deletes = oldest.is_some();
+            let (object, output) = oldest.map_or_else(|| create(next), &delete);
+            // A failed deletion is repeated later, so that objects don't pile up in a long run.
+            if !deletes || !output.as_ref().is_some_and(|it| [DONE, NOT_FOUND].contains(&it.code)) {
+                existing.push_back(oldest.unwrap_or(next));
+            }
+            next += usize::from(!deletes);
             // A command that didn't succeed may still take effect, so record its outcome as unknown.
             self.recorder.add(match output {
                 Some(output) if output.code == DONE => Seen::Acknowledged { object, exists: !deletes },

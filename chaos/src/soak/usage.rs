@@ -69,12 +69,14 @@ impl<'a> Sampler<'a> {
 
     fn sample_daemon(&self, host: &Host) {
         let Some(daemon) = host.daemon() else { return };
+        // A restarted daemon warms up again, so it begins a new series.
+        let user = format!("{} (pid {})", host.name(), daemon.pid);
         if let (Ok(bytes), Ok(descriptors)) =
             (daemon.anonymous_bytes(), fs::read_dir(format!("/proc/{}/fd", daemon.pid)))
         {
-            self.record(Resource::MemoryKib, host.name(), bytes >> 10);
-            self.record(Resource::Descriptors, host.name(), descriptors.count() as u64);
-            self.record(Resource::Threads, host.name(), daemon.threads().len() as u64);
+            self.record(Resource::MemoryKib, &user, bytes >> 10);
+            self.record(Resource::Descriptors, &user, descriptors.count() as u64);
+            self.record(Resource::Threads, &user, daemon.threads().len() as u64);
         }
     }
 
