@@ -36,7 +36,11 @@ pub fn at_length(programs: &Path) -> Result<()> {
     build::run(lintian.args(&packages))?;
     let tarball = pack(Form::Tarball, Profile::Dev, programs)?;
     let image = Image::Busybox.docker_archive()?;
-    build::run(script("in-debian")?.arg(build_probe()?).args(packages).args(tarball).arg(image))
+    let mut trial = script("in-debian")?;
+    trial.arg(build_probe()?).args(packages).args(tarball).arg(image);
+    ["bookworm", "trixie"]
+        .into_iter()
+        .try_for_each(|suite| build::run(trial.env("SUITE", suite)).context(suite))
 }
 
 fn script(name: &str) -> Result<Command> {
