@@ -28,10 +28,12 @@ function exported(volume: string): Buffer {
 export function descriptors(): void {
   test("the files of Proxmox, VMware and libvirt give the same VM", async () => {
     execFileSync("sh", [resolve("../tests/imports/make-sources.sh")], { cwd: DIRECTORY });
+    execFileSync("zstd", ["--quiet", "vm/a.vma"], { cwd: DIRECTORY });
     for (const [name, files] of Object.entries({
       conf: "100.conf root.qcow2 data.raw vars.raw",
       vma: "a.vma",
-      compressed: "a.vma.gz",
+      gzip: "a.vma.gz",
+      zstd: "a.vma.zst",
       libvirt: "web.xml root.qcow2 data.raw vars.raw",
       vmware: `${VMWARE} data-flat.vmdk`,
     })) {
