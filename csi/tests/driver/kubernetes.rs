@@ -7,7 +7,7 @@ use anyhow::{Context as _, Result};
 use serde_json::{Value, json};
 use std::time::Instant;
 use tests::guest::serial::Guest;
-use tests::{Accelerator, Network, Pool, alone, wait::wait_for, wait_until};
+use tests::{Network, Pool, alone, wait::wait_for, wait_until};
 
 /// The pod's claims, each named after its kind.
 const KINDS: [&str; 3] = ["ext4", "xfs", "block"];
@@ -106,7 +106,7 @@ fn a_pod_keeps_writing_to_its_volumes_while_its_node_migrates() -> Result<()> {
     let passed = |step| eprintln!("{:4} s  {step}", start.elapsed().as_secs());
     let image = std::env::var("POOL_CSI_IMAGE").context("run this test with `cargo xtask lab kubernetes`")?;
     let builder = Pool::builder().hosts(2).vm_memory_bytes(2 << 30);
-    let pool = builder.network(Network::Namespaces).qemu(Accelerator::Tcg).start()?;
+    let pool = builder.network(Network::Namespaces).emulated().start()?;
     // Linux has to release its disks without force.
     let driver = Driver::controller(&pool, "lab", &["--unplug-timeout=10m"])?;
     let cluster = Cluster::start(&pool)?;

@@ -40,6 +40,10 @@ const END_TO_END: [&str; 2] = [lab::WITHOUT_KVM, "with_vms"];
 
 /// Filter for the end-to-end tests that run third-party systems on q35.
 const SYSTEMS: &str = "q35_systems::";
+/// The one of them that takes as long as all others.
+const INSTALLER: &str = "q35_systems::installer::";
+/// The test that compiles all programs once more.
+const CARGO_INSTALL: &str = "host::setup::what_cargo_installs";
 /// The tests of private networks and of applications on them.
 const PRIVATE: &str = "private::";
 /// The imports of a running guest over ssh.
@@ -98,7 +102,7 @@ const END_TO_END_TOOLS: &[&str] = &[
     "restic garage /usr/share/zoneinfo/Europe/Berlin",
 ];
 
-const BROWSER_TOOLS: &[&str] = &[NETWORK_TOOLS, GRUB_TOOLS, Q35, "xorriso qemu-img mke2fs"];
+const BROWSER_TOOLS: &[&str] = &[NETWORK_TOOLS, GRUB_TOOLS, Q35, "xorriso qemu-img mke2fs zstd"];
 const RELEASED_TOOLS: &[&str] = &["jq zstd python3 pgrep git"];
 
 /// Names of the build steps that other test steps depend on.
@@ -174,10 +178,21 @@ static STEPS: &[Step] = &[
         .only_with_kvm()
         .exclusive()
         .full(),
-    Step::new("long-tests", "tests that are marked as long", long_tests)
+    Step::new("long-tests", "the crates' tests that are marked as long", long_tests)
         .needs(TESTS)
+        .tools(&["virtualenv minio"])
+        .long(),
+    Step::new("long-e2e", "the long end-to-end tests that have no step of their own", long_end_to_end)
+        .needs(PROGRAMS)
         .tools(&["virtualenv minio rclone ntfy grpcurl"])
         .long(),
+    Step::new("long-cargo-install", "a migration with the programs of `cargo install --git`", || {
+        suites::check_filters(&[CARGO_INSTALL])?;
+        suites::end_to_end(&END_TO_END, &["--ignored", CARGO_INSTALL])
+    })
+    .needs(PROGRAMS)
+    .tools(&[Q35])
+    .long(),
     Step::new("long-networks", "routers under faults, appliances and Compose applications", || {
         machine::prepare_recipe("guest")?;
         suites::end_to_end(&END_TO_END, &["--ignored", PRIVATE])
@@ -201,6 +216,7 @@ static STEPS: &[Step] = &[
     })
     .needs(PROGRAMS)
     .tools(RELEASED_TOOLS)
+    .only_with_kvm()
     .long(),
     Step::new("long-released-vms", "host failures under the last release's VM processes", long_released_vms)
         .needs(PROGRAMS)
@@ -210,18 +226,16 @@ static STEPS: &[Step] = &[
     Step::new("long-openapi", "Schemathesis and a generated client", long_openapi)
         .needs(PROGRAMS)
         .tools(&[NETWORK_TOOLS, "virtualenv curl jq"])
-        .only_with_kvm()
         .long(),
     Step::new("long-processors", "Linux on recorded CPU models", lab::processors::run).long(),
-    Step::new("long-q35", "Debian, its installer and memtest86+ on q35", long_q35)
+    Step::new("long-q35", "Debian and memtest86+ on q35", || long_q35(&[SYSTEMS, "--skip", INSTALLER]))
         .needs(PROGRAMS)
-        .only_with_kvm()
         .long(),
-    Step::new("long-kubernetes", lab::kubernetes::ABOUT, lab::kubernetes::run)
-        .needs(TESTS)
-        .only_with_kvm()
+    Step::new("long-q35-installer", "Debian's installer on q35", || long_q35(&[INSTALLER]))
+        .needs(PROGRAMS)
         .long(),
-    Step::new("long-packages", "the packages in a clean Debian", || package::at_length(&programs()))
+    Step::new("long-kubernetes", lab::kubernetes::ABOUT, lab::kubernetes::run).needs(TESTS).long(),
+    Step::new("long-packages", "the packages in clean Debian 12 and 13", || package::at_length(&programs()))
         .needs(PROGRAMS)
         .long(),
     Step::new("long-browser", "all journeys through the web console", || web::visit_at_length(&programs()))
@@ -337,14 +351,16 @@ fn all_files_are_built(tests: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Runs the long tests, except those that have steps of their own.
 fn long_tests() -> Result<()> {
+    install(UNIT_TOOLS)?;
+    suites::ignored(&END_TO_END, "sim", &[lab::processors::TEST, lab::kubernetes::TEST])
+}
+
+fn long_end_to_end() -> Result<()> {
     install(&[UNIT_TOOLS, END_TO_END_TOOLS].concat())?;
     machine::prepare_recipe("guest")?;
-    suites::ignored(
-        "sim",
-        &[lab::processors::TEST, lab::kubernetes::TEST, SYSTEMS, FOOTPRINT, PRIVATE, WARM_IMPORTS],
-    )
+    let skipped = [SYSTEMS, FOOTPRINT, PRIVATE, WARM_IMPORTS, CARGO_INSTALL].map(|filter| ["--skip", filter]);
+    suites::end_to_end(&END_TO_END, &[&["--ignored"], skipped.as_flattened()].concat())
 }
 
 fn long_footprint() -> Result<()> {
@@ -362,11 +378,11 @@ fn long_openapi() -> Result<()> {
     build::run(Command::new(workspace_dir().join("tests/openapi/run")).arg(programs()))
 }
 
-fn long_q35() -> Result<()> {
+fn long_q35(filters: &[&str]) -> Result<()> {
     install(END_TO_END_TOOLS)?;
     install(&["virtualenv"])?;
     machine::prepare_recipe("installer")?;
-    suites::end_to_end(&END_TO_END, &["--ignored", SYSTEMS])
+    suites::end_to_end(&END_TO_END, &[&["--ignored"], filters].concat())
 }
 
 /// Runs the long simulations. Their search for failures has a time limit, so they are built optimised, including

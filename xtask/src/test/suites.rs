@@ -183,12 +183,16 @@ pub fn unit(end_to_end: &[&str]) -> Result<()> {
     together::run(vec![unit, integration], show)
 }
 
-/// Runs the tests that are marked as ignored, except those of one package and those that match `except_tests`.
-pub fn ignored(except_package: &str, except_tests: &[&str]) -> Result<()> {
+/// Runs the tests that are marked as ignored, except the end-to-end tests, those of one package and those that match
+/// `except_tests`. Most executables have only one, so two executables run at a time.
+pub fn ignored(end_to_end: &[&str], except_package: &str, except_tests: &[&str]) -> Result<()> {
     let arguments: Vec<_> =
         except_tests.iter().flat_map(|test| ["--skip", test]).chain(["--ignored"]).collect();
-    let suites = built(FULL_LIST)?.into_iter().filter(|suite| suite.package != except_package);
-    together::run(vec![suites.map(|suite| suite.job(&arguments)).collect()], show)
+    let suites = built(FULL_LIST)?
+        .into_iter()
+        .filter(|suite| suite.package != except_package && !suite.is_one_of(end_to_end));
+    let lanes: [Vec<_>; 2] = suites.partition(|suite| suite.integration.is_none()).into();
+    together::run(lanes.map(|lane| lane.iter().map(|suite| suite.job(&arguments)).collect()).into(), show)
 }
 
 /// Prints the output of a test executable. The lines of tests that have passed go to the file of test times instead.

@@ -13,7 +13,6 @@ use ::tests::fabric::Network;
 use ::tests::pool::Timing;
 use ::tests::{Accelerator, Binaries, Host, Pool, guest::grub};
 use anyhow::{Context, Result, bail, ensure};
-use nix::unistd::Uid;
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::Path;
@@ -25,8 +24,8 @@ const SPARE_DISK_BYTES: u64 = 4 << 30;
 pub fn run(programs: &Path, is_long: bool) -> Result<()> {
     // Network namespaces are required, because one action creates a NAT network that must not affect this machine's
     // network.
-    if !Uid::effective().is_root() {
-        skip::record("web/tests/actions.spec.ts", skip::Need::Root);
+    if let Some(need) = [skip::Need::Root, skip::Need::Kvm].into_iter().find(|need| !need.is_met()) {
+        skip::record("web/tests/actions.spec.ts", need);
         return Ok(());
     }
     let binaries = Binaries::in_dir(programs)?;

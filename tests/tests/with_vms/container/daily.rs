@@ -5,7 +5,7 @@ use anyhow::Result;
 use serde_json::{Value, json};
 use std::{fs, os::unix::fs::symlink, path::Path, time::Duration};
 use tests::containers::{Image, guest_files};
-use tests::{Accelerator, Pool, in_turn, wait::wait_for};
+use tests::{Pool, in_turn, wait::wait_for};
 
 /// Timeout that covers an emulated guest on two busy cores.
 const SOON: Duration = Duration::from_secs(180);
@@ -14,7 +14,7 @@ const CONTENT: &str =
     "cat /data/kept /run/secrets/key /etc/site.conf; echo -n $MODE; ls /old 2>/dev/null; true";
 
 fn one_host() -> Result<Pool> {
-    Pool::builder().hosts(1).qemu(Accelerator::Tcg).containers().start()
+    Pool::builder().hosts(1).emulated().containers().start()
 }
 
 fn use_guest_files(pool: &Pool, folder: &Path) -> Result<()> {

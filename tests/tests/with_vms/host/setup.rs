@@ -102,8 +102,11 @@ fn what_cargo_installs_from_a_clone_runs_a_vm() -> Result<()> {
 
     let _turn = in_turn();
     let binaries = Binaries::in_dir(&folder.join("bin"))?;
-    let pool = Pool::builder().hosts(1).timing(Timing::Fast).binaries(binaries).start()?;
-    pool.start_probe("web", "64MiB", PROBE_LIGHT, None)?;
+    let pool = Pool::builder().hosts(2).emulated_without_kvm().binaries(binaries).start()?;
+    let before = pool.start_probe("web", "64MiB", PROBE_LIGHT, Some("h1"))?;
+    pool.run("vm migrate web --to h2 --policy must-finish")?;
+    let after = pool.wait_beats("web", 3, tests::wait::PATIENCE)?;
+    ensure!(after.boots == 1 && after.acked > before.acked, "the guest did not continue: {after:?}");
     let unit = pool.poold_at(0, &["unit"])?.ok()?.stdout;
     ensure!(unit.contains("installed/bin/poold serve"), "{unit}");
     Ok(())
