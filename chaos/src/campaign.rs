@@ -28,7 +28,7 @@ use crate::plan::{FaultMix, Scale, Step};
 use crate::report::Report;
 use crate::soak;
 use crate::stamps::{self, Stamps};
-use crate::workload::{MIGRATE_EVERY, Workload};
+use crate::workload::{EMULATED_WAIT, MIGRATE_EVERY, Workload};
 
 /// Number of API clients that race to create and delete the same objects.
 const CLIENTS: u64 = 2;
@@ -50,8 +50,6 @@ const HOST_DISK_BYTES: u64 = 2 << 30;
 /// Workload of the probe guests: a small working set, so that migrations converge, and steady disk writes. They
 /// busy-wait, because CPU time is how a running VM instance is detected.
 pub const GUEST_CMDLINE: &str = "wss=8M rate=20M disk=1 busy=1";
-/// Lets an emulated guest spin just enough for every scan to see it, which leaves the CPUs to the hosts.
-pub(crate) const EMULATED_WAIT: &str = "busy=0 spin=8";
 /// Memory size of each guest in a chaos campaign.
 const GUEST_MEMORY: &str = "64MiB";
 /// Size of each guest's volume.
@@ -125,7 +123,7 @@ pub fn run(config: &Config) -> Result<Report> {
         let people = has_people.then(|| People::new(pool, recorder, &vms)).transpose()?;
         match config.course {
             FaultMix::Redundant => crate::redundant::prepare(pool)?,
-            FaultMix::Soak => soak::prepare(config, pool)?,
+            FaultMix::Soak => soak::prepare(pool, config.duration)?,
             _ => {}
         }
         start_vms(config, pool, recorder, &vms)?;
@@ -135,7 +133,7 @@ pub fn run(config: &Config) -> Result<Report> {
             disturb(config, pool, recorder, &vms, people.as_ref(), &mut model);
         };
         if config.course == FaultMix::Soak {
-            crate::routers::watch(pool, recorder, || soak::run(config, pool, recorder, faults))??;
+            crate::routers::watch(pool, recorder, || soak::run(pool, recorder, config.seed, faults))??;
         } else if config.routers {
             crate::routers::watch(pool, recorder, faults)?;
         } else {

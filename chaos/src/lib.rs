@@ -43,7 +43,7 @@ pub mod report;
 mod routers;
 pub mod scenario;
 pub mod series;
-pub mod soak;
+mod soak;
 pub mod stamps;
 pub mod teeth;
 pub mod workload;

@@ -248,9 +248,26 @@ fn run_campaign(config: &Config) -> Result<Report> {
     Ok(report)
 }
 
+/// Returns the parameters of a soak test.
+fn soak_config(seed: u64, duration: Duration, dir: PathBuf) -> Config {
+    Config {
+        seed,
+        duration,
+        course: FaultMix::Soak,
+        hosts: 5,
+        spares: 0,
+        vms: 2,
+        q35_vms: campaign::q35_vms(1, 2),
+        routers: true,
+        ha: "restart".to_owned(),
+        timing: Profile::Default.timing(),
+        dir,
+    }
+}
+
 fn config_of(seed: u64, duration: Duration, dir: PathBuf, arguments: &Arguments) -> Config {
     if arguments.soak {
-        return chaos::soak::config(seed, duration, dir);
+        return soak_config(seed, duration, dir);
     }
     Config {
         seed,

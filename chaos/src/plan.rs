@@ -37,7 +37,7 @@ pub enum FaultMix {
     People { mistakes: Vec<Mistake>, times: u64 },
     /// Faults of links, zones and daemons that a redundant pool outlasts, and its maintenance.
     Redundant,
-    /// Gray faults and rolling maintenance, under the load of the [soak test](crate::soak).
+    /// Gray faults and rolling maintenance, under the load of the soak test.
     Soak,
 }
 
@@ -52,11 +52,24 @@ impl FaultMix {
                 let step = move |fault| Step { gap_ms: scale.lost_ms, settle: true, fault, also: None };
                 Box::new(crate::redundant::faults(seed, scale.vms, scale.lost_ms).map(step))
             }
-            Self::Soak => Box::new(crate::soak::steps(Self::Gray.steps(seed, scale), scale)),
+            Self::Soak => Box::new(soak_steps(Self::Gray.steps(seed, scale), scale)),
             Self::Mixed => Box::new(Plan::new(seed, scale).with_people()),
             Self::People { mistakes, times } => Box::new(only(mistakes, seed, *times).into_iter()),
         }
     }
+}
+
+/// Adds maintenance to a plan of gray faults. A restart would hide a daemon's leaks, so only the last host is reset.
+fn soak_steps(gray: impl Iterator<Item = Step>, scale: Scale) -> impl Iterator<Item = Step> {
+    const FAULTS_PER_MAINTENANCE: usize = 9;
+    let gray = gray.filter(|step| !matches!(step.fault, Fault::Gray { gray: Gray::Blackout, .. }));
+    gray.enumerate().flat_map(move |(number, mut step)| {
+        if let Fault::Gray { gray: Gray::HangAndReset, victim, .. } = &mut step.fault {
+            *victim = Victim::Host(scale.hosts - 1);
+        }
+        let maintenance = Step { fault: Fault::MaintainAll, settle: true, ..step };
+        (number % FAULTS_PER_MAINTENANCE == 1).then_some(maintenance).into_iter().chain([step])
+    })
 }
 
 /// Returns a fault plan that injects each of the operator `mistakes` `times` times, in random order.
@@ -373,5 +386,17 @@ mod tests {
         let aways: Vec<u64> = steps.iter().map(|step| step.fault.away_ms()).filter(|&ms| ms > 0).collect();
         assert!(aways.iter().any(|&ms| ms < SCALE.lost_ms / 3) && aways.iter().any(|&ms| ms > SCALE.lost_ms));
         assert!(steps.iter().any(|step| step.also.is_some()));
+    }
+
+    #[test]
+    fn the_soak_plan_repeats_maintenance_and_resets_only_the_last_host() {
+        let scale = Scale { hosts: 5, vms: 2, q35_vms: 1, lost_ms: 15_000, disk: DiskKind::Volatile };
+        let faults = || FaultMix::Soak.steps(1, scale).take(30).map(|step| step.fault);
+        assert_eq!(faults().filter(|fault| *fault == Fault::MaintainAll).count(), 3);
+        let reset = faults().filter_map(|fault| match fault {
+            Fault::Gray { gray: Gray::HangAndReset | Gray::Blackout, victim, .. } => Some(victim),
+            _ => None,
+        });
+        assert_eq!(Vec::from_iter(reset), [Victim::Host(4); 3]);
     }
 }

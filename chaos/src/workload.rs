@@ -19,6 +19,8 @@ pub const MIGRATE_EVERY: Duration = Duration::from_millis(700);
 const CHANGE_EVERY: Duration = Duration::from_millis(1500);
 /// Kernel command line of the short-lived VMs that clients race to create and delete; a near-idle workload.
 const RACER_CMDLINE: &str = "wss=1M rate=1M busy=1";
+/// Lets an emulated guest spin just enough for every scan to see it, which leaves the CPUs to the hosts.
+pub(crate) const EMULATED_WAIT: &str = "busy=0 spin=8";
 /// Maximum number of objects that an API client keeps at once; the oldest is deleted first.
 const OBJECTS_MAX: usize = 4;
 
@@ -160,7 +162,7 @@ impl Workload<'_> {
         let from_ms = self.recorder.now_ms();
         let volume = ["volume", "create", name, "--size", "1MiB", "--replicas", "2"];
         let vm = ["vm", "create", name, "--vcpus", "1", "--memory", "32MiB", "--kernel", PROBE_IMAGE];
-        let wait = if self.pool.is_emulated() { crate::campaign::EMULATED_WAIT } else { "" };
+        let wait = if self.pool.is_emulated() { EMULATED_WAIT } else { "" };
         let cmdline = format!("{RACER_CMDLINE} {wait}");
         let output = match asked {
             Asked::Create if kind == "vm" => self

@@ -10,57 +10,23 @@ mod bulk;
 mod services;
 mod usage;
 
-use crate::campaign::{self, Config};
 use crate::checkers::growth;
-use crate::fault::{Fault, Gray, Victim};
 use crate::observation::{Recorder, Seen};
-use crate::plan::{FaultMix, Scale, Step};
 use crate::{pace, redundant};
 use anyhow::Result;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::{path::PathBuf, time::Duration};
-use tests::{Pool, Timing};
+use std::time::Duration;
+use tests::Pool;
 
 /// Pause between two migrations. Automatic balancing starts only while there is none.
 pub(crate) const MIGRATE_EVERY: Duration = Duration::from_secs(10);
 const STEP_EVERY: Duration = Duration::from_secs(5);
-const FAULTS_PER_MAINTENANCE: usize = 9;
-
-/// Returns the parameters of a soak test.
-#[must_use]
-pub fn config(seed: u64, duration: Duration, dir: PathBuf) -> Config {
-    Config {
-        seed,
-        duration,
-        course: FaultMix::Soak,
-        hosts: 5,
-        spares: 0,
-        vms: 2,
-        q35_vms: campaign::q35_vms(1, 2),
-        routers: true,
-        ha: "restart".to_owned(),
-        timing: Timing::Default,
-        dir,
-    }
-}
-
-/// Adds maintenance to a plan of gray faults. A restart would hide a daemon's leaks, so only the last host is reset.
-pub(crate) fn steps(gray: impl Iterator<Item = Step>, scale: Scale) -> impl Iterator<Item = Step> {
-    let gray = gray.filter(|step| !matches!(step.fault, Fault::Gray { gray: Gray::Blackout, .. }));
-    gray.enumerate().flat_map(move |(number, mut step)| {
-        if let Fault::Gray { gray: Gray::HangAndReset, victim, .. } = &mut step.fault {
-            *victim = Victim::Host(scale.hosts - 1);
-        }
-        let maintenance = Step { fault: Fault::MaintainAll, settle: true, ..step };
-        (number % FAULTS_PER_MAINTENANCE == 1).then_some(maintenance).into_iter().chain([step])
-    })
-}
 
 /// Sets the zones. Before a run whose growth counts, it also fills the pool's bounded histories, as months of use would.
-pub(crate) fn prepare(config: &Config, pool: &Pool) -> Result<()> {
+pub(crate) fn prepare(pool: &Pool, duration: Duration) -> Result<()> {
     const CLIENTS: usize = 4;
     pool.set_zones(redundant::ZONES.chars().cycle())?;
-    if config.duration < growth::DURATION_MIN {
+    if duration < growth::DURATION_MIN {
         return Ok(());
     }
     // Each call leaves a task, an event, a request and an audit record.
@@ -75,9 +41,9 @@ pub(crate) fn prepare(config: &Config, pool: &Pool) -> Result<()> {
 }
 
 /// Runs the additional load while `disturb` runs, and then verifies and removes it.
-pub(crate) fn run(config: &Config, pool: &Pool, recorder: &Recorder, disturb: impl FnOnce()) -> Result<()> {
+pub(crate) fn run(pool: &Pool, recorder: &Recorder, seed: u64, disturb: impl FnOnce()) -> Result<()> {
     let mut services = services::Services::start(pool, recorder)?;
-    let mut bulk = bulk::Bulk::fill(pool, recorder, config.seed)?;
+    let mut bulk = bulk::Bulk::fill(pool, recorder, seed)?;
     let (mut sampler, stop) = (usage::Sampler::new(pool, recorder), AtomicBool::new(false));
     std::thread::scope(|scope| {
         scope.spawn(|| pace::every(STEP_EVERY, &stop, || bulk.step()));
@@ -119,22 +85,5 @@ impl Job {
             Ok(()) => recorder.add(Seen::Note { text: format!("{name} succeeded") }),
         }
         self.succeeded_ms = Some(now_ms);
-    }
-}
-
-#[cfg(test)]
-mod unit_tests {
-    use super::*;
-
-    #[test]
-    fn the_plan_repeats_maintenance_and_resets_only_the_last_host() {
-        let scale = Scale { hosts: 5, vms: 2, q35_vms: 1, lost_ms: 15_000, disk: tests::DiskKind::Volatile };
-        let faults = || FaultMix::Soak.steps(1, scale).take(30).map(|step| step.fault);
-        assert_eq!(faults().filter(|fault| *fault == Fault::MaintainAll).count(), 3);
-        let reset = faults().filter_map(|fault| match fault {
-            Fault::Gray { gray: Gray::HangAndReset | Gray::Blackout, victim, .. } => Some(victim),
-            _ => None,
-        });
-        assert_eq!(Vec::from_iter(reset), [Victim::Host(4); 3]);
     }
 }
