@@ -52,9 +52,9 @@ struct Measurements {
     entry_bytes: usize,
 }
 
-/// Minimum number of times that each measured pass is timed. The fastest time is used, since other load on the machine
-/// adds noise.
-const SAMPLES_MIN: usize = 9;
+/// Number of rounds in which the passes of both pools are timed in turn, because the machine's speed changes within
+/// seconds. The fastest time counts.
+const ROUNDS: usize = 9;
 const SAMPLING_TIME_MIN: Duration = Duration::from_millis(50);
 
 /// Returns this thread's CPU time, which excludes other work on the machine.
@@ -69,12 +69,12 @@ fn shortest<T>(mut look: impl FnMut() -> T) -> (Duration, T) {
         (processor_time() - start, seen)
     };
     let mut best = once();
-    let (mut looks, mut spent) = (1, best.0);
+    let mut spent = best.0;
     // Repeat the measurement and keep the fastest run. Short operations get many runs, because other processes evict
     // the CPU cache in between.
-    while looks < SAMPLES_MIN || spent < SAMPLING_TIME_MIN {
+    while spent < SAMPLING_TIME_MIN {
         let next = once();
-        (looks, spent) = (looks + 1, spent + next.0);
+        spent += next.0;
         if next.0 < best.0 {
             best = next;
         }
@@ -282,7 +282,7 @@ impl Storm {
     }
 }
 
-fn play(hosts: usize, vms: usize) -> Measurements {
+fn play(hosts: usize, vms: usize) -> (Storm, Measurements) {
     let mut storm = Storm::new(hosts);
     let (before, start) = (storm.entries, processor_time());
     for number in 0..vms {
@@ -302,7 +302,13 @@ fn play(hosts: usize, vms: usize) -> Measurements {
     invariants::check(state).expect("restarts break nothing");
     let runs = |vm: &&pool_state::state::Vm| vm.desired == Desired::Running && vm.is_reported_running();
     assert_eq!(state.vms.values().filter(runs).count(), vms, "every VM runs in the end");
+    let entry_bytes = storm.entry_bytes / storm.entries;
+    let [snapshot, restore, look, plan] = [Duration::MAX; 4];
+    (storm, Measurements { vms, boot, faults, snapshot_bytes: 0, snapshot, restore, look, plan, entry_bytes })
+}
 
+fn time_passes(storm: &Storm, best: &mut Measurements) {
+    let state = &storm.state;
     let (snapshot, bytes) = shortest(|| form::write(state, NEWEST, "test").expect("it is plain data"));
     let (restore, again) = shortest(|| form::read::<PoolState>(&bytes, NEWEST).expect("it was just written"));
     assert!(again == *state, "a snapshot is the state");
@@ -311,24 +317,19 @@ fn play(hosts: usize, vms: usize) -> Measurements {
     assert!(!actions.is_empty(), "nothing runs there as far as it can see");
     let (plan, rest) = shortest(|| plan(state, &LeaderView::at(storm.now_ms)));
     assert_eq!(rest, [], "nothing is left to do");
-    let entry_bytes = storm.entry_bytes / storm.entries;
-    Measurements {
-        vms,
-        boot,
-        faults,
-        snapshot_bytes: bytes.len(),
-        snapshot,
-        restore,
-        look,
-        plan,
-        entry_bytes,
-    }
+    best.snapshot_bytes = bytes.len();
+    (best.snapshot, best.restore) = (best.snapshot.min(snapshot), best.restore.min(restore));
+    (best.look, best.plan) = (best.look.min(look), best.plan.min(plan));
 }
 
 #[test]
 fn a_boot_storm_dying_leaders_and_rolling_restarts_cost_no_more_than_their_share() {
-    let part = play(HOSTS / PART, VMS / PART);
-    let whole = play(HOSTS, VMS);
+    let (small_pool, mut part) = play(HOSTS / PART, VMS / PART);
+    let (large_pool, mut whole) = play(HOSTS, VMS);
+    for _ in 0..ROUNDS {
+        time_passes(&small_pool, &mut part);
+        time_passes(&large_pool, &mut whole);
+    }
     part.print(HOSTS / PART);
     whole.print(HOSTS);
     // Check the Raft snapshot's size per VM only in the large pool. In the small one, the event, request and audit logs
