@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 use tests::guest::probe::Summary;
 use tests::pool::MemoryVerification;
 use tests::vms::PROBE_IMAGE;
-use tests::{Binaries, Host, Pool, build_probe, wait_until};
+use tests::{Binaries, Host, Pool, PoolBuilder, build_probe, wait_until};
 
 /// The demo guest has 512 MiB of memory, keeps rewriting 64 MiB of it, and writes to its disk continuously.
 const MEMORY: &str = "512MiB";
@@ -39,27 +39,26 @@ fn programs() -> Result<PathBuf> {
     build::selected(&tests::binaries::POOL_PROGRAMS)
 }
 
-/// On a machine without KVM, installs or names the packages of the q35 machine before the build begins.
-fn prepare_emulation() -> Result<()> {
-    let Some(why) = machine::kvm_is_missing() else { return Ok(()) };
+/// On a machine without KVM, makes the pool an emulated one, and installs or names the packages for that.
+fn fit_to_machine(builder: PoolBuilder) -> Result<PoolBuilder> {
+    let Some(why) = machine::kvm_is_missing() else { return Ok(builder) };
     println!("{why}: the VM runs in QEMU with an emulated CPU, and not on the built-in hypervisor");
-    install(&[skip::tools::Q35])
+    install(&[skip::tools::Q35]).map(|()| builder.emulated())
 }
 
 /// Runs the demo and prints its measurements.
 pub fn run() -> Result<()> {
-    prepare_emulation()?;
+    let builder = fit_to_machine(Pool::builder())?;
     let folder = programs()?;
     let start = Instant::now();
     let _guard = Guard::start()?;
     // The lab's emulated CPU would hash all memory for most of a minute.
     let verification =
         if build::is_prebuilt() { MemoryVerification::Default } else { MemoryVerification::Full };
-    let mut pool = Pool::builder()
+    let mut pool = builder
         .name("demo")
         .hosts(0)
         .memory_verification(verification)
-        .emulated_without_kvm()
         .binaries(Binaries::in_dir(&folder)?)
         .start()?;
     let dir = pool.dir().to_owned();
@@ -83,20 +82,14 @@ pub fn run() -> Result<()> {
 
 /// Starts the demo pool, its VM and the web console, and keeps them running until the user presses Ctrl-C.
 pub fn keep() -> Result<()> {
-    prepare_emulation()?;
+    let builder = fit_to_machine(Pool::builder().qemu(tests::Accelerator::Kvm))?;
     // Only root's pool can have networks.
     if skip::Need::Root.is_met() {
         install(&[machine::NETWORK_TOOLS])?;
     }
     let folder = programs()?;
     let _guard = Guard::start()?;
-    let mut pool = Pool::builder()
-        .name("demo")
-        .hosts(0)
-        .qemu(tests::Accelerator::Kvm)
-        .emulated_without_kvm()
-        .binaries(Binaries::in_dir(&folder)?)
-        .start()?;
+    let mut pool = builder.name("demo").hosts(0).binaries(Binaries::in_dir(&folder)?).start()?;
     make_pool(&mut pool)?;
     start_vm(&pool)?;
     title("The pool is ready");
