@@ -23,7 +23,7 @@ use tests::debian::systems;
 
 /// Kernel modules of the lab machine: KVM, its own disks, loop devices for host disks, and networking between and out
 /// of namespaces.
-const LAB_MODULES: [&str; 15] = [
+const LAB_MODULES: [&str; 16] = [
     "kvm_amd",
     "virtio_pci",
     "virtio_blk",
@@ -39,6 +39,7 @@ const LAB_MODULES: [&str; 15] = [
     "nft_nat",
     "nft_ct",
     "nft_reject_ipv4",
+    "nf_conntrack_netlink",
 ];
 
 /// Kernel modules for private networks.

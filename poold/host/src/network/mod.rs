@@ -20,6 +20,7 @@
 
 mod arp;
 mod changes;
+mod conntrack;
 mod firewall;
 mod forward;
 mod interfaces;
@@ -44,6 +45,7 @@ mod ruleset;
 mod sandbox;
 mod tap;
 mod trunks;
+mod udp_flows;
 
 pub use forward::forward_drops;
 pub use interfaces::host_interfaces;

@@ -11,6 +11,7 @@
 //! The table is always replaced whole, in one transaction.
 
 use super::link::{Transit, own_bridge};
+use super::udp_flows::UdpFlows;
 use pool_state::{
     PoolState,
     limits::DNS_MAX,
@@ -128,7 +129,13 @@ impl NatPolicy {
 
     /// Returns the nft script that replaces the table. With no networks and no limit, the script only deletes the
     /// table.
-    pub fn script(&self, table: &str, own_dns: &[Ipv4Addr], limit: Option<&ForwardingLimit>) -> String {
+    pub fn script(
+        &self,
+        table: &str,
+        own_dns: &[Ipv4Addr],
+        limit: Option<&ForwardingLimit>,
+        flows: &UdpFlows,
+    ) -> String {
         // Delete any old table. Adding it first ensures that the deletion can't fail if there is none.
         let mut lines = vec![format!("add table ip {table}"), format!("delete table ip {table}")];
         if self.networks.is_empty() && limit.is_none() {
@@ -156,7 +163,9 @@ impl NatPolicy {
                 input.push(format!("iifname \"{bridge}\" jump {bridge}_host"));
             }
             prerouting.extend(self.dns_redirects(network, own_dns));
-            postrouting.push(format!("ip saddr {subnet} oifname != \"{bridge}\" masquerade"));
+            postrouting.push(
+                flows.rules(*subnet) + &format!("ip saddr {subnet} oifname != \"{bridge}\" masquerade"),
+            );
         }
         if !self.forwards.is_empty() {
             // With br_netfilter, this hook also sees the frames that guests send to a router over a bridge.

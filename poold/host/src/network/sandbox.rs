@@ -45,7 +45,7 @@ pub fn wait_up(links: &[&str]) {
 const PATIENCE: Duration = Duration::from_secs(20);
 
 /// Timeout for the delivery of a datagram. The kernel passes it between namespaces during or just after the send call.
-const DELIVERY: Duration = Duration::from_millis(100);
+pub const DELIVERY: Duration = Duration::from_millis(100);
 
 /// A network namespace in which a test opens sockets.
 pub struct Peer(File);

@@ -3,8 +3,9 @@
 use super::support::*;
 use anyhow::Result;
 use std::io::{Read as _, Write as _, read_to_string};
-use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
-use tests::wait::{PATIENCE, wait_until};
+use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream, UdpSocket};
+use std::time::Duration;
+use tests::wait::{PATIENCE, wait_for, wait_until};
 use tests::{Pool, fabric::sh, in_turn, links::within};
 
 const GUEST: Ipv4Addr = Ipv4Addr::new(10, 8, 0, 10);
@@ -25,18 +26,37 @@ fn move_router(pool: &Pool, to: &str) -> Result<()> {
     wait_router(pool, "back", |host| host == to).map(drop)
 }
 
+/// The guest keeps sending, which must not open the public port again.
+fn udp_flow_ends_with_its_forward(pool: &Pool, guest: &str) -> Result<()> {
+    let client = within(&switch(pool)?, || Ok(UdpSocket::bind("10.7.0.254:0")?))?;
+    let server = within(guest, || Ok(UdpSocket::bind((GUEST, 5000))?))?;
+    server.set_read_timeout(Some(Duration::from_secs(1)))?;
+    let arrives = || -> Result<bool> {
+        server.send_to(b"answer", client.local_addr()?)?;
+        client.send_to(b"request", SocketAddr::from((OUTSIDE, 5000)))?;
+        Ok(server.recv(&mut [0; 8]).is_ok())
+    };
+    wait_for(PATIENCE, "the flow begins", arrives)?;
+    pool.run("net forward remove back udp/5000")?;
+    wait_for(PATIENCE, "the flow ends", || Ok(!arrives()? && !arrives()?))?;
+    pool.run("net forward add back udp/5000 --to web:5000")?;
+    wait_for(PATIENCE, "the flow begins again", arrives)
+}
+
 #[test]
 fn connections_open_and_close_while_their_router_moves() -> Result<()> {
     let _turn = in_turn();
     let pool = start(builder(2))?;
     create_network(&pool, "back", "10.8.0.0/24 --exit lan,ip=10.7.0.250 --router-host h1")?;
     pool.import_probe()?;
-    pool.run(&format!("vm create web --vcpus 1 --memory 32MiB --kernel probe --net back,ip={GUEST},forward=tcp/443:80,forward=tcp/90-99"))?;
+    pool.run(&format!("vm create web --vcpus 1 --memory 32MiB --kernel probe --net back,ip={GUEST},forward=tcp/443:80,forward=tcp/90-99,forward=udp/5000"))?;
     let guest = plug_veth(&pool, 0, GUEST.into())?;
     sh(&guest, "ip route add 10.7.0.0/24 via 10.8.0.1")?;
     let listen = |port: u16| within(&guest, || Ok(TcpListener::bind((GUEST, port))?));
     let (single, in_range) = (listen(80)?, listen(95)?);
     wait_until(PATIENCE, "the forward works", || connect(&pool, &single, 443).map(Some))?;
+
+    udp_flow_ends_with_its_forward(&pool, &guest)?;
 
     // The first segment that the new router sees is a FIN, from either side.
     let mut idle = Vec::new();

@@ -57,13 +57,6 @@ fn a_filtered_stream_survives_a_migration_a_drain_of_its_router_and_a_suspend() 
     pool.run("vm label web app=other")?;
     wait_for(PATIENCE, "the NIC is open again", echoes)?;
     pool.run("net forward remove back udp/7")?;
-    // An echo that is under way when the router forgets its flows opens an outgoing one, so the flow rests until then.
-    wait_for(PATIENCE, "the router refuses new flows", || {
-        let fresh = within(&switch, || Ok(UdpSocket::bind("0.0.0.0:0")?))?;
-        fresh.set_read_timeout(Some(Duration::from_secs(2)))?;
-        fresh.send_to(&[7; 64], SocketAddr::from((OUTSIDE, 7)))?;
-        Ok(fresh.recv(&mut [0; 64]).is_err())
-    })?;
     wait_for(PATIENCE, "the flow ends with its forward", || Ok(!echoes()?))
 }
 

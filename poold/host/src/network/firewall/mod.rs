@@ -17,6 +17,7 @@ use super::{
     programs,
     routing::{self, Routing},
     ruleset::{ChainName, Ruleset, TABLE_PREFIX},
+    udp_flows::UdpFlows,
 };
 use proto::NetworkId;
 use std::{
@@ -87,13 +88,14 @@ pub struct Findings {
 pub struct Firewall {
     routing: Routing,
     changes: Changes,
+    flows: UdpFlows,
     last: Option<(FirewallInputs, Instant, Findings)>,
 }
 
 impl Firewall {
     /// Creates the firewall handle without changing any rules.
     pub fn new(routing: Routing) -> Self {
-        Self { routing, changes: Changes::of_ruleset(), last: None }
+        Self { routing, changes: Changes::of_ruleset(), flows: UdpFlows::default(), last: None }
     }
 
     /// Installs the firewall rules, unless they are known to be in place.
@@ -144,15 +146,22 @@ impl Firewall {
         if !is_wanted && ruleset.is_some_and(|ruleset| !ruleset.has_chain(&needs.table, "postrouting")) {
             return Ok(false);
         }
-        let loaded =
-            programs::run("nft", &["-f", "-"], &needs.nat.script(&needs.table, &needs.own_dns, limit));
+        self.flows.set(needs.nat.forwards.iter().map(|&(_, ip, forward)| (ip, forward)));
+        let loaded = programs::run(
+            "nft",
+            &["-f", "-"],
+            &needs.nat.script(&needs.table, &needs.own_dns, limit, &self.flows),
+        );
         if loaded.is_err() && !routing::is_on() {
             // Loading the table failed and IP forwarding is off, so drop the record that the pool controls forwarding.
             // Another program may enable it before the next attempt.
             self.routing.forget();
         }
         match loaded {
-            Ok(_) => {}
+            Ok(_) => {
+                let is_guest = |ip| needs.nat.networks.values().any(|it| it.subnet.contains(ip));
+                self.flows.delete_stale(is_guest, &needs.nat.hosts);
+            }
             // Without nftables there is no table to delete.
             Err(_) if !is_wanted && ruleset.is_none() => return Ok(false),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {

@@ -11,14 +11,14 @@ use crate::network::{
     kernel::Kernel,
     nat::NatNetwork,
     plan,
-    sandbox::{Peer, in_namespace, nft, sh, wait_up},
+    sandbox::{DELIVERY, Peer, in_namespace, nft, sh, wait_up},
 };
 use pool_state::{
     PoolState,
     state::{Ipv6Mode, Network, NetworkAddressing, NetworkLink},
 };
 use proto::HostId;
-use std::fs;
+use std::{fs, net::UdpSocket};
 use tempfile::TempDir;
 
 const LAB: NetworkId = NetworkId(7);
@@ -329,4 +329,34 @@ fn the_forward_chain_of_docker_and_ufw_is_opened_and_another_one_is_reported() {
             assert_eq!(rules, "-P FORWARD DROP\n-A FORWARD -j REJECT --reject-with icmp-port-unreachable\n");
         });
     }
+}
+
+#[test]
+fn a_steady_udp_flow_follows_the_changes_of_its_forward() {
+    in_namespace(|| {
+        let mut host = Host::new();
+        host.pass();
+        let bind = |peer: &Peer| peer.run(|| UdpSocket::bind("0.0.0.0:7").unwrap());
+        let (client, servers) = (bind(&host.lan), [2, 3].map(|last| (last, bind(&guest(7, last)))));
+        servers.iter().for_each(|(_, server)| server.set_read_timeout(Some(DELIVERY)).unwrap());
+        let receiver = || {
+            client.send_to(b"request", "192.0.2.1:7").unwrap();
+            servers.iter().find(|(_, server)| server.recv(&mut [0; 8]).is_ok())
+        };
+        for (target, restarts) in
+            [(Some(2), false), (Some(3), false), (None, false), (Some(2), true), (None, true)]
+        {
+            let old = receiver();
+            if restarts {
+                host.restart("boot-1");
+            }
+            let forward = target.map(|last| (LAB, [10, 7, 0, last].into(), "udp/7".parse().unwrap()));
+            host.wanted.nat.forwards = Vec::from_iter(forward);
+            host.pass();
+            if let Some((_, server)) = old.filter(|_| !restarts) {
+                server.send_to(b"late answer", "192.0.2.9:7").unwrap();
+            }
+            assert_eq!(receiver().map(|(last, _)| *last), target, "restarts: {restarts}");
+        }
+    });
 }

@@ -2,6 +2,7 @@
 
 use crate::network::link::{Transit, own_bridge};
 use crate::network::nat::{dnat, set};
+use crate::network::udp_flows::UdpFlows;
 use pool_state::PoolState;
 use pool_state::state::{Exit, NetworkLink};
 use proto::traffic::{IpPrefix, TCP, protocol_name};
@@ -144,7 +145,7 @@ impl RouterConfig {
 
     /// Returns the nftables script for NAT. A new router picks connections up from their next packet, so it never
     /// answers an unknown segment with a reset, and each forward has a reverse rule.
-    pub fn ruleset(&self) -> String {
+    pub fn ruleset(&self, flows: &UdpFlows) -> String {
         let Some(Interface { ip: outside, .. }) = self.topology.exit else { return String::new() };
         let Interface { ip: gateway, subnet, .. } = self.topology.inside;
         let public = set(self.host_addresses.iter().copied().chain([outside.into()])).unwrap_or_default();
@@ -158,6 +159,7 @@ impl RouterConfig {
             );
             admitted += &format!("ip daddr {ip} {protocol} dport {guest} ct status dnat accept; ");
         }
+        let ended = flows.rules(subnet);
         let [closing_in, closing_out] = self.closing_rules(outside);
         format!(
             "add table ip router; delete table ip router
@@ -169,7 +171,7 @@ impl RouterConfig {
                 {CLOSING} iifname {EXIT:?} ip daddr {outside} jump closing_in; }}
             chain prerouting {{ type nat hook prerouting priority dstnat; ip daddr {public} jump published; }}
             chain postrouting {{ type nat hook postrouting priority srcnat
-                {reverse}oifname {EXIT:?} snat to {outside}
+                {reverse}{ended}oifname {EXIT:?} snat to {outside}
                 ip saddr {subnet} ct status dnat snat to {gateway}; }}
             chain input {{ type filter hook input priority filter
                 ct direction reply accept; iifname {EXIT:?} ip protocol != icmp drop; }}

@@ -6,10 +6,10 @@ use super::gate::{self, Gate};
 use crate::network::link::{Link, LinkOwner, ROUTER_MARK};
 use crate::network::namespace::{Namespace, link_index, set_sysctls};
 use crate::network::programs::{batch, nft};
-use crate::network::{arp, link_name::interface_name};
+use crate::network::{arp, link_name::interface_name, udp_flows::UdpFlows};
 use guest_net::frame::{TYPE_ARP, announcements};
-use nix::sys::socket::{AddressFamily, SockFlag, SockProtocol, SockType, socket};
-use proto::{MacAddress, NetworkId, traffic::UDP};
+use proto::{MacAddress, NetworkId};
+use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::{self, Write as _};
 use std::os::unix::fs::PermissionsExt as _;
@@ -23,7 +23,9 @@ pub struct Instance {
     alias: String,
     namespace: Namespace,
     folder: PathBuf,
-    applied: Option<RouterConfig>,
+    /// The loaded NAT rules.
+    ruleset: Option<String>,
+    flows: UdpFlows,
     /// `None` while it is as an earlier daemon left it.
     pub gate: Option<Gate>,
 }
@@ -43,7 +45,8 @@ impl Instance {
             alias: ours.alias() + ROUTER_MARK,
             folder: Path::new(FOLDERS).join(&namespace.name),
             namespace,
-            applied: None,
+            ruleset: None,
+            flows: UdpFlows::default(),
             gate: None,
         }
     }
@@ -73,20 +76,17 @@ impl Instance {
             self.create(topology, &mtus)?;
             fs::write(stamp, description)?;
         }
-        if self.applied.as_ref().map(RouterConfig::ruleset) != Some(config.ruleset()) {
-            // A steady UDP flow would keep its old translation for ever.
-            let must_flush = self
-                .applied
-                .iter()
-                .flat_map(|old| &old.forwards)
-                .any(|it| it.1.protocol == UDP && !config.forwards.contains(it));
+        self.flows.set(config.forwards.iter().copied());
+        let ruleset = config.ruleset(&self.flows);
+        if self.ruleset.as_ref() != Some(&ruleset) {
             self.namespace.enter(|| {
-                nft(&config.ruleset())?;
+                nft(&ruleset)?;
                 set_sysctls(&[("netfilter/nf_conntrack_tcp_be_liberal", 1), ("ipv4/ip_forward", 1)])?;
-                if must_flush { flush_connections() } else { Ok(()) }
+                self.flows.delete_stale(|ip| topology.inside.subnet.contains(ip), &BTreeSet::new());
+                Ok(())
             })?;
         }
-        self.applied = Some(config.clone());
+        self.ruleset = Some(ruleset);
         dns::apply(&self.namespace, &self.folder, &config.dnsmasq(), &config.hosts)
     }
 
@@ -175,28 +175,9 @@ impl Instance {
                 .map(|it| format!("link delete {it}\n"))
                 .collect::<String>(),
         )?;
-        (self.applied, self.gate) = (None, Some(Gate::Closed));
+        (self.ruleset, self.gate) = (None, Some(Gate::Closed));
         dns::stop(&self.folder);
         self.namespace.delete()?;
         if self.folder.exists() { fs::remove_dir_all(&self.folder) } else { Ok(()) }
     }
-}
-
-/// Empties the namespace's connection table, as `conntrack -F` does.
-fn flush_connections() -> io::Result<()> {
-    const CT_DELETE: u16 = (libc::NFNL_SUBSYS_CTNETLINK as u16) << 8 | 2;
-    let message = [
-        &20_u32.to_ne_bytes()[..],
-        &CT_DELETE.to_ne_bytes(),
-        &(libc::NLM_F_REQUEST as u16).to_ne_bytes(),
-        &[0; 12],
-    ]
-    .concat();
-    File::from(socket(
-        AddressFamily::Netlink,
-        SockType::Raw,
-        SockFlag::SOCK_CLOEXEC,
-        SockProtocol::NetlinkNetFilter,
-    )?)
-    .write_all(&message)
 }

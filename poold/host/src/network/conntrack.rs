@@ -1,0 +1,88 @@
+//! Deletes UDP flows from the connection table of this network namespace, through ctnetlink. All calls block.
+
+use nix::sys::socket::{AddressFamily, SockFlag, SockProtocol, SockType, socket};
+use proto::traffic::UDP;
+use rtnetlink::packet_core::{
+    NLM_F_DUMP, NLM_F_REQUEST, NLMSG_DONE, NLMSG_ERROR, NetlinkBuffer, NlasIterator,
+};
+use std::fs::File;
+use std::io::{self, Read as _, Write as _};
+use std::net::SocketAddrV4;
+
+// From `linux/netfilter/nfnetlink_conntrack.h`. A destination's attribute follows that of the source.
+const CT_GET: u16 = (libc::NFNL_SUBSYS_CTNETLINK as u16) << 8 | 1;
+const CT_DELETE: u16 = CT_GET + 1;
+const CTA_TUPLE_ORIG: u16 = 1;
+const CTA_TUPLE_REPLY: u16 = 2;
+const CTA_TUPLE_IP: u16 = 1;
+const CTA_TUPLE_PROTO: u16 = 2;
+const CTA_IP_V4_SRC: u16 = 1;
+const CTA_PROTO_NUM: u16 = 1;
+const CTA_PROTO_SRC_PORT: u16 = 2;
+
+/// The `nfgenmsg` that precedes the attributes of each message.
+const IPV4: [u8; 4] = [libc::AF_INET as u8, 0, 0, 0];
+/// The kernel's limit for one datagram of a dump.
+const DATAGRAM_BYTES: usize = 32 << 10;
+
+/// The addresses of one direction's packets as they arrive, before NAT.
+#[derive(Debug, Clone, Copy)]
+pub struct Tuple {
+    pub source: SocketAddrV4,
+    pub destination: SocketAddrV4,
+}
+
+/// Deletes the IPv4 UDP flows that `is_stale` selects by their original and reply tuples.
+pub fn delete_udp(is_stale: impl Fn(Tuple, Tuple) -> bool) -> io::Result<()> {
+    let (mut dump, deletions, mut buffer) = (open()?, open()?, vec![0; DATAGRAM_BYTES]);
+    request(&dump, CT_GET, NLM_F_DUMP, &IPV4)?;
+    loop {
+        let len = dump.read(&mut buffer)?;
+        let mut rest = &buffer[..len];
+        while !rest.is_empty() {
+            let message = NetlinkBuffer::new_checked(rest).map_err(io::Error::other)?;
+            let entry = message.payload();
+            if matches!(message.message_type(), NLMSG_DONE | NLMSG_ERROR) {
+                let code = entry.first_chunk().copied().map_or(0, i32::from_ne_bytes);
+                return if code < 0 { Err(io::Error::from_raw_os_error(-code)) } else { Ok(()) };
+            }
+            if let Some(original) = udp_tuple(entry, CTA_TUPLE_ORIG)
+                && udp_tuple(entry, CTA_TUPLE_REPLY).is_some_and(|reply| is_stale(original, reply))
+            {
+                // The answer is not read: a deletion fails only if the flow has ended.
+                request(&deletions, CT_DELETE, 0, entry)?;
+            }
+            rest = rest.get(message.length().next_multiple_of(4) as usize..).unwrap_or_default();
+        }
+    }
+}
+
+fn open() -> io::Result<File> {
+    Ok(socket(AddressFamily::Netlink, SockType::Raw, SockFlag::SOCK_CLOEXEC, SockProtocol::NetlinkNetFilter)?
+        .into())
+}
+
+fn request(mut socket: &File, kind: u16, flags: u16, payload: &[u8]) -> io::Result<()> {
+    let mut message = NetlinkBuffer::new([&[0; size_of::<libc::nlmsghdr>()], payload].concat());
+    message.set_length((size_of::<libc::nlmsghdr>() + payload.len()) as u32);
+    message.set_message_type(kind);
+    message.set_flags(NLM_F_REQUEST | flags);
+    socket.write_all(&message.into_inner())
+}
+
+fn udp_tuple(entry: &[u8], direction: u16) -> Option<Tuple> {
+    let attributes = entry.get(IPV4.len()..)?;
+    value(attributes, &[direction, CTA_TUPLE_PROTO, CTA_PROTO_NUM]).filter(|protocol| *protocol == [UDP])?;
+    let end = |side: u16| {
+        let ip: [u8; 4] = value(attributes, &[direction, CTA_TUPLE_IP, CTA_IP_V4_SRC + side])?;
+        let port = value(attributes, &[direction, CTA_TUPLE_PROTO, CTA_PROTO_SRC_PORT + side])?;
+        Some(SocketAddrV4::new(ip.into(), u16::from_be_bytes(port)))
+    };
+    Some(Tuple { source: end(0)?, destination: end(1)? })
+}
+
+/// Returns the value of a nested attribute.
+fn value<const N: usize>(attributes: &[u8], path: &[u16]) -> Option<[u8; N]> {
+    let Some((kind, inner)) = path.split_first() else { return attributes.try_into().ok() };
+    value(NlasIterator::new(attributes).map_while(Result::ok).find(|it| it.kind() == *kind)?.value(), inner)
+}

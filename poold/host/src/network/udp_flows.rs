@@ -1,0 +1,78 @@
+//! Makes UDP flows follow changes of the forwards.
+//!
+//! NAT rules see only the first packet of a flow, and a steady UDP flow never ends. So the flows that disagree with new
+//! rules are deleted. The guest of an ended forward would restore its flows by answering, because source NAT preserves
+//! ports. Its new flows therefore get random ports for a while.
+
+use super::conntrack::{self, Tuple};
+use proto::{Ipv4Subnet, nic::Forward, traffic::UDP};
+use std::collections::BTreeSet;
+use std::net::{Ipv4Addr, SocketAddrV4};
+use std::time::{Duration, Instant};
+
+/// How long an ended forward is remembered at least: the kernel's timeout for an idle UDP flow.
+const ENDED_FOR: Duration = Duration::from_secs(120);
+
+/// A forward with its guest's address.
+type Target = (Ipv4Addr, Forward);
+
+/// The UDP forwards of a host or a router.
+#[derive(Debug, Default)]
+pub struct UdpFlows {
+    current: Vec<Target>,
+    ended: Vec<(Target, Instant)>,
+    /// Whether the connection table agrees with `current`. That is unknown after a daemon restart.
+    is_clean: bool,
+}
+
+impl UdpFlows {
+    /// Records the forwards of the rules that are about to be loaded.
+    pub fn set(&mut self, forwards: impl Iterator<Item = Target>) {
+        let old = std::mem::replace(&mut self.current, forwards.filter(|it| it.1.protocol == UDP).collect());
+        self.is_clean &= old == self.current;
+        self.ended.extend(old.into_iter().map(|target| (target, Instant::now())));
+        self.ended.retain(|(target, since)| since.elapsed() < ENDED_FOR && !self.current.contains(target));
+    }
+
+    /// Returns the rules that must precede the source NAT of a subnet.
+    pub fn rules(&self, subnet: Ipv4Subnet) -> String {
+        let ended = self.ended.iter().filter(|((ip, _), _)| subnet.contains(*ip));
+        ended
+            .map(|((ip, it), _)| {
+                format!("ip saddr {ip} udp sport {} ip daddr != {subnet} masquerade random; ", it.guest)
+            })
+            .collect()
+    }
+
+    /// Deletes the flows that disagree with the loaded rules. `hosts` has the addresses at which unforwarded flows end.
+    pub fn delete_stale(&mut self, is_guest: impl Fn(Ipv4Addr) -> bool, hosts: &BTreeSet<Ipv4Addr>) {
+        if std::mem::replace(&mut self.is_clean, true) {
+            return;
+        }
+        let is_stale = |Tuple { source, destination }, reply: Tuple| {
+            let is_current = |port, guest| self.current.iter().any(|it| connects(*it, port, guest));
+            let has_ended = |port, guest| self.ended.iter().any(|it| connects(it.0, port, guest));
+            if reply.source != destination {
+                let (port, guest) = (destination.port(), reply.source);
+                !is_current(port, guest) && (is_guest(*guest.ip()) || has_ended(port, guest))
+            } else if is_guest(*source.ip()) {
+                let port = reply.destination.port();
+                !is_current(port, source) && has_ended(port, source)
+            } else {
+                hosts.contains(destination.ip())
+                    && !hosts.contains(source.ip())
+                    && self.current.iter().any(|it| it.1.public.contains(destination.port()))
+            }
+        };
+        if let Err(error) = conntrack::delete_udp(is_stale) {
+            tracing::warn!(%error, "UDP flows can't follow changed forwards; run `modprobe nf_conntrack_netlink`");
+        }
+    }
+}
+
+/// Returns whether a forward connects a public port with a guest's socket.
+fn connects((ip, Forward { public, guest, .. }): Target, port: u16, socket: SocketAddrV4) -> bool {
+    *socket.ip() == ip
+        && public.contains(port)
+        && socket.port().checked_sub(guest.first) == Some(port - public.first)
+}
