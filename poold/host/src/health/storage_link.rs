@@ -3,14 +3,17 @@
 //! The host blames itself only while two other hosts reach each other. A failed storage switch therefore moves nothing.
 
 use crate::supervisor::Supervisor;
-use futures::{StreamExt as _, stream};
+use futures::future::{BoxFuture, Shared};
+use futures::{FutureExt as _, StreamExt as _, stream};
+use pool_state::command::{Command, HostCommand, MigrationCommand};
 use pool_state::state::{Host, Impairment};
-use pool_state::{PoolState, command::HostCommand, features::Feature};
+use pool_state::{PoolState, features::Feature};
 use poold_core::clock::{boottime, pool_ms};
 use poold_core::reach::{Port, Protocol, Reach};
 use poold_core::{context::NodeContext, polling};
 use proto::{HostId, StoreId, VolumeId, v1::AgentReachRequest};
 use rand::seq::SliceRandom as _;
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -18,6 +21,9 @@ const INTERVAL: Duration = Duration::from_secs(3);
 
 /// How long the evidence must last; longer than the ports of a rebooted switch take to return.
 const CUT_OFF_AFTER: Duration = Duration::from_secs(15);
+
+/// Time in which two healthy hosts abort a migration.
+const ABORT_TIME: Duration = Duration::from_secs(1);
 
 /// Timeout for another host's probe.
 const AGENT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -36,17 +42,47 @@ async fn any_answers(addresses: Vec<SocketAddr>) -> bool {
         .await
 }
 
-/// Returns whether the block stores of at least `needed` of `hosts` answer, as soon as that is known.
-async fn reaches(state: &PoolState, me: HostId, hosts: Vec<&Host>, needed: usize) -> bool {
-    let mut probes: stream::FuturesUnordered<_> =
-        hosts.iter().map(|host| any_answers(state.storage_addresses(me, host))).collect();
-    let mut open = 0;
-    while open < needed
-        && let Some(answers) = probes.next().await
-    {
-        open += usize::from(answers);
+/// Probes the block stores of other hosts, each at most once.
+struct Probes<'a> {
+    state: &'a PoolState,
+    me: HostId,
+    answers: BTreeMap<HostId, Shared<BoxFuture<'a, bool>>>,
+}
+
+impl<'a> Probes<'a> {
+    fn new(state: &'a PoolState, me: HostId) -> Self {
+        let probe =
+            |host| async move { any_answers(state.storage_addresses(me, host)).await }.boxed().shared();
+        Self { state, me, answers: state.hosts.values().map(|host| (host.id, probe(host))).collect() }
     }
-    open >= needed
+
+    /// Returns whether at least `needed` of `hosts` answer, as soon as that is known.
+    async fn reach(&self, hosts: Vec<&Host>, needed: usize) -> bool {
+        let mut probes: stream::FuturesUnordered<_> =
+            hosts.iter().map(|host| self.answers[&host.id].clone()).collect();
+        let mut open = 0;
+        while open < needed
+            && let Some(answers) = probes.next().await
+        {
+            open += usize::from(answers);
+        }
+        open >= needed
+    }
+
+    async fn may_evict(&self, volume: VolumeId, store: StoreId) -> bool {
+        let Self { state, me, .. } = *self;
+        let victim =
+            state.store(store).filter(|it| it.is_up() && it.host.id != me && state.is_responsive(it.host.id));
+        let Some((volume, victim)) = state.volumes.get(&volume).zip(victim) else { return true };
+        let others =
+            volume.replicas.iter().filter(|it| **it != store).filter_map(|it| Some(state.store(*it)?.host));
+        let (local, remote): (Vec<&Host>, Vec<&Host>) = others.partition(|host| host.id == me);
+        tokio::select! {
+            true = self.reach(remote, volume.min_isr().saturating_sub(local.len())) => true,
+            true = self.reach(vec![victim.host], 1) => true,
+            else => false,
+        }
+    }
 }
 
 /// Returns whether the host `me` may forward an owner's eviction of `store`.
@@ -54,23 +90,13 @@ async fn reaches(state: &PoolState, me: HostId, hosts: Vec<&Host>, needed: usize
 /// It may not if it reaches neither that live host nor enough other replicas to write. The eviction would then gain
 /// nothing, and leave the only in-sync replica behind a broken link.
 pub async fn may_evict(state: &PoolState, me: HostId, volume: VolumeId, store: StoreId) -> bool {
-    let victim =
-        state.store(store).filter(|it| it.is_up() && it.host.id != me && state.is_responsive(it.host.id));
-    let Some((volume, victim)) = state.volumes.get(&volume).zip(victim) else { return true };
-    let others =
-        volume.replicas.iter().filter(|it| **it != store).filter_map(|it| Some(state.store(*it)?.host));
-    let (local, remote): (Vec<&Host>, Vec<&Host>) = others.partition(|host| host.id == me);
-    tokio::select! {
-        true = reaches(state, me, remote, volume.min_isr().saturating_sub(local.len())) => true,
-        true = reaches(state, me, vec![victim.host], 1) => true,
-        else => false,
-    }
+    Probes::new(state, me).may_evict(volume, store).await
 }
 
 /// Returns whether the block store of another host answers without delay.
 pub async fn answers_promptly(state: &PoolState, me: HostId, store: StoreId) -> bool {
     let Some(store) = state.store(store).filter(|it| it.is_up() && it.host.id != me) else { return false };
-    tokio::time::timeout(PROMPT, reaches(state, me, vec![store.host], 1)).await == Ok(true)
+    tokio::time::timeout(PROMPT, any_answers(state.storage_addresses(me, store.host))).await == Ok(true)
 }
 
 /// Returns the name of a volume that a process on the host `me` could not activate for that reason.
@@ -78,8 +104,8 @@ pub async fn unreachable_volume(state: &PoolState, me: HostId, volumes: &[Volume
     let volumes = volumes.iter().filter_map(|id| state.volumes.get(id));
     let members: Vec<_> =
         volumes.flat_map(|volume| volume.isr.iter().map(move |it| (volume, it.store))).collect();
-    let checks: Vec<_> =
-        members.iter().map(|(volume, store)| may_evict(state, me, volume.id, *store)).collect();
+    let probes = Probes::new(state, me);
+    let checks: Vec<_> = members.iter().map(|(volume, store)| probes.may_evict(volume.id, *store)).collect();
     let refused = futures::future::join_all(checks).await.iter().position(|may| !may)?;
     Some(members[refused].0.name.clone())
 }
@@ -102,7 +128,8 @@ async fn watch(context: &NodeContext, supervisor: &Supervisor) {
         if is_present != was_present {
             context.report(HostCommand::SetImpairment { host, impairment, is_present }.into()).await;
         }
-        if is_present {
+        if is_present && move_vms(context, supervisor).await {
+            tokio::time::sleep(ABORT_TIME).await;
             move_vms(context, supervisor).await;
         }
     }
@@ -114,12 +141,13 @@ async fn is_cut_off(context: &NodeContext, state: &PoolState) -> bool {
     let mut peers: Vec<&Host> = state.members().filter(is_peer).collect();
     peers.shuffle(&mut rand::rng());
     let some = peers[..peers.len().min(PEERS_MAX)].to_vec();
-    if peers.len() < 2 || reaches(state, context.host, some.clone(), 1).await {
+    if peers.len() < 2 || Probes::new(state, context.host).reach(some.clone(), 1).await {
         return false;
     }
     let asked: Vec<_> = some.iter().map(|peer| peer_reaches_another(context, peer.id, &peers)).collect();
+    let probes = Probes::new(state, context.host);
     let (reaches_any, answers) =
-        tokio::join!(reaches(state, context.host, peers.clone(), 1), futures::future::join_all(asked));
+        tokio::join!(probes.reach(peers.clone(), 1), futures::future::join_all(asked));
     !reaches_any && answers.contains(&true)
 }
 
@@ -135,7 +163,9 @@ async fn peer_reaches_another(context: &NodeContext, peer: HostId, all: &[&Host]
     reply.get_ref().blocked_udp.len() + reply.get_ref().refused_udp.len() < count
 }
 
-async fn move_vms(context: &NodeContext, supervisor: &Supervisor) {
+/// Returns whether a migration was aborted, whose VM needs another call.
+async fn move_vms(context: &NodeContext, supervisor: &Supervisor) -> bool {
+    let mut has_aborted = false;
     for process in supervisor.processes() {
         let state = context.consensus.local();
         let workload =
@@ -143,7 +173,9 @@ async fn move_vms(context: &NodeContext, supervisor: &Supervisor) {
         let Some((vm, status)) = workload.and_then(|it| it.vm()).zip(process.status) else { continue };
         let has_unflushed_writes = status.volumes.iter().any(|it| it.issued_seq > it.durable_seq);
         if let Some(command) = state.escape_storage_cut(vm, has_unflushed_writes, pool_ms()) {
+            has_aborted |= matches!(command, Command::Migration(MigrationCommand::MigrationAbort { .. }));
             context.report(command).await;
         }
     }
+    has_aborted
 }

@@ -22,6 +22,9 @@ const BACKOFF_MAX: Duration = Duration::from_secs(5);
 /// Delay before repeating a successful action whose effect is not visible yet, so that the reconciler does not spin.
 const REPEAT_PAUSE: Duration = Duration::from_millis(20);
 
+/// The same delay for the abort of a migration, which takes no effect for as long as QEMU waits for a stalled disk.
+const REPEAT_ABORT_PAUSE: Duration = Duration::from_millis(500);
+
 /// How long the scheduler remembers the failure count of a `Slot` after that slot's last back-off.
 const BACKOFF_RETENTION: Duration = Duration::from_secs(60);
 
@@ -58,6 +61,7 @@ pub struct Ticket {
     number: u64,
     slot: Slot,
     kind: Discriminant<HostAction>,
+    repeat_pause: Duration,
 }
 
 /// Whether a host's reconciliation action has succeeded or failed.
@@ -111,7 +115,11 @@ impl Schedule {
             return Verdict::NotBefore(wait.not_before);
         }
         self.next += 1;
-        let ticket = Ticket { number: self.next, slot, kind };
+        let repeat_pause = match action {
+            HostAction::ResumeAfterAbort { .. } | HostAction::WithdrawMigration { .. } => REPEAT_ABORT_PAUSE,
+            _ => REPEAT_PAUSE,
+        };
+        let ticket = Ticket { number: self.next, slot, kind, repeat_pause };
         let overtaken = self.at_work.insert(slot, RunningAction { number: ticket.number, rank, abort: None });
         if let Some(abort) = overtaken.and_then(|overtaken| overtaken.abort) {
             abort.abort();
@@ -138,7 +146,7 @@ impl Schedule {
         let wait =
             self.waits.entry((ticket.slot, ticket.kind)).or_insert(Wait { failures: 0, not_before: now });
         if result == Finish::Succeeded {
-            *wait = Wait { failures: 0, not_before: now + REPEAT_PAUSE };
+            *wait = Wait { failures: 0, not_before: now + ticket.repeat_pause };
         } else {
             let pause = BACKOFF_FIRST.saturating_mul(1 << wait.failures.min(16)).min(BACKOFF_MAX);
             *wait = Wait { failures: wait.failures.saturating_add(1), not_before: now + pause };
@@ -279,6 +287,10 @@ mod tests {
         let ticket = go(&mut schedule, now, &start());
         schedule.finish(now, ticket, Finish::Succeeded);
         assert_eq!(schedule.admit(now, SLOT, &start()), Verdict::NotBefore(now + REPEAT_PAUSE));
+        let abort = HostAction::ResumeAfterAbort { migration: proto::MigrationId(1) };
+        let ticket = go(&mut schedule, now, &abort);
+        schedule.finish(now, ticket, Finish::Succeeded);
+        assert_eq!(schedule.admit(now, SLOT, &abort), Verdict::NotBefore(now + REPEAT_ABORT_PAUSE));
     }
 
     #[test]

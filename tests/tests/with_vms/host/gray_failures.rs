@@ -210,3 +210,22 @@ fn a_q35_guest_of_a_single_host_outlives_its_daemon() -> Result<()> {
     pool.host(0).kill9_daemon()?;
     keeps_running(&process, 5)
 }
+
+#[test]
+#[ignore = "waits until the host blames itself: `cargo xtask test --long`"]
+fn a_q35_guest_whose_migration_waits_for_its_disk_leaves_a_host_without_storage_link() -> Result<()> {
+    let _turn = mostly_idle();
+    let pool = Pool::builder().network(Network::Namespaces).timing(Timing::Default).emulated().start()?;
+    let host = pool.leader()?;
+    let before = pool.start_probe("web", "32MiB", WRITER, Some(host.name()))?;
+    pool.cut_traffic(host.index(), Traffic::Storage, "storage")?;
+    pool.run("volume snapshot web-disk stalled --async")?;
+    pool.run("vm migrate web --async")?;
+    wait_alert(&pool, "storage-cut-off")?;
+    wait_for(PATIENCE, "the VM leaves", || Ok(pool.vm_host("web")? != host.name()))?;
+    let after = pool.wait_beats("web", 3, PATIENCE)?;
+    assert!(after.errors.is_empty() && after.acked > before.acked, "{before:?}, then {after:?}");
+    let migrations = pool.run("migration list")?.to_string();
+    assert!(migrations.contains("can't reach the replicas"), "no timeout may end it: {migrations}");
+    Ok(())
+}

@@ -4,7 +4,7 @@ use crate::{
     Command,
     command::{HostCommand, MigrationCommand, RestartCause, VmCommand},
     fixture::{Pool, endpoint},
-    state::{AbortProof, HaPolicy, MigrationOptions, StopMode, VolumeHandover},
+    state::{AbortProof, HaPolicy, Impairment, MigrationOptions, StopMode, VolumeHandover},
 };
 use types::{CertificateFingerprint, HostId, MigrationId, VmId};
 
@@ -112,4 +112,25 @@ fn a_lost_target_proves_nothing_about_a_vm_without_a_lease() {
     assert!(pool.migration(migration).is_armed());
     pool.accept(Command::Host(HostCommand::ConfirmDead { host: hosts[1] }));
     assert!(!pool.migration(migration).is_running());
+}
+
+#[test]
+fn a_host_without_its_storage_link_aborts_the_migration_of_a_writing_guest_and_restarts_it() {
+    let (mut pool, vm, migration, hosts) = armed(HaPolicy::Restart);
+    pool.accept(
+        HostCommand::SetImpairment {
+            host: hosts[0],
+            impairment: Impairment::StorageCutOff,
+            is_present: true,
+        }
+        .into(),
+    );
+    let escape =
+        |pool: &Pool, is_writing| pool.state.escape_storage_cut(pool.vm(vm), is_writing, pool.now_ms);
+    assert_eq!(escape(&pool, false), None);
+    pool.accept(escape(&pool, true).unwrap());
+    assert_eq!(escape(&pool, true), None, "the abort awaits its proof");
+    pool.accept(refused(migration));
+    pool.accept(escape(&pool, true).unwrap());
+    assert!(pool.state.relocate_stranded(pool.vm(vm)).is_some());
 }
