@@ -182,6 +182,7 @@ pub fn spawn(options: ServerOptions, shutdown: CancellationToken) -> Result<Runn
         .add_service(reflection)
         .add_service(older_reflection);
     let consensus = options.consensus;
+    consensus.set_serving();
     let health = health::report(consensus.clone(), reporter);
     let access = AccessLayer::new(consensus.clone());
     let refusals = RefusalLayer::new(consensus.clone());

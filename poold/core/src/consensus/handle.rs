@@ -169,6 +169,7 @@ impl Consensus {
         let (quorum, stop) = (QuorumProof::default(), CancellationToken::new());
         let pledge = Pledge::default();
         let health = LeaderHealth::new(options.timing, durability.clone(), quorum.clone(), pledge.clone());
+        health.set_serving(false);
         let network = Network::new(clients.clone(), health.clone());
         let raft = PoolRaft::new(options.host.0, Arc::new(config), network, log, store)
             .await
@@ -216,6 +217,11 @@ impl Consensus {
     pub async fn bootstrap(&self, address: &str) -> Result<(), StartError> {
         let members = BTreeMap::from([(self.host.0, BasicNode::new(address))]);
         self.raft.initialize(members).await.map_err(|error| StartError::Raft { cause: error.to_string() })
+    }
+
+    /// Reports that this host accepts calls. Until then, it does not act as the leader of other hosts.
+    pub fn set_serving(&self) {
+        self.health.set_serving(true);
     }
 
     /// Returns this host's ID.

@@ -11,6 +11,8 @@
 //!
 //! The conditions keep the leader if all disks or links are slow, when an election could outlast the leases. Safety is
 //! not affected: to Raft, a request that was not sent is a lost one.
+//!
+//! A restarted leader keeps its term. It sends nothing until it serves, because its heartbeats would only delay an election.
 
 use super::durability::Durability;
 use super::election::{CanLead, Electorate, PreVote, Symptom, quorum_agrees, stickiness};
@@ -26,6 +28,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
+use tokio::sync::watch;
 
 /// Longest round trip or sync of a healthy host. These limits describe hardware, so no timing profile scales them.
 const PROMPT: Duration = Duration::from_millis(400);
@@ -55,6 +58,7 @@ pub struct LeaderHealth {
     quorum: QuorumProof,
     pledge: Pledge,
     shared: Arc<Mutex<Shared>>,
+    is_serving: watch::Sender<bool>,
 }
 
 #[derive(Default)]
@@ -71,7 +75,16 @@ struct Shared {
 
 impl LeaderHealth {
     pub fn new(timing: Timing, log: Durability, quorum: QuorumProof, pledge: Pledge) -> Self {
-        Self { timing, log, quorum, pledge, shared: Arc::default() }
+        Self { timing, log, quorum, pledge, shared: Arc::default(), is_serving: watch::Sender::new(true) }
+    }
+
+    pub fn set_serving(&self, is_serving: bool) {
+        self.is_serving.send_replace(is_serving);
+    }
+
+    async fn wait_serving(&self) {
+        // The sender is alive, so this can't fail.
+        drop(self.is_serving.subscribe().wait_for(|it| *it).await);
     }
 
     /// Records a lease renewal, which shows that `host` can connect to this one.
@@ -91,6 +104,7 @@ impl LeaderHealth {
         mut request: AppendEntriesRequest<TypeConfig>,
         send: impl FnOnce(AppendEntriesRequest<TypeConfig>) -> F,
     ) -> AppendResult {
+        self.wait_serving().await;
         let limit = Duration::from_millis(self.timing.heartbeat_ms) / HOLD_BACK_PART;
         let held_back =
             self.log.hold_back(&mut request, limit).await.map_err(|error| NetworkError::new(&error))?;
@@ -156,6 +170,7 @@ impl<E: Electorate> Term<'_, E> {
 
     async fn check_quorum<P: Future>(&self, pause: impl Fn(Duration) -> P) {
         let LeaderHealth { timing, quorum, shared, .. } = self.health;
+        self.health.wait_serving().await;
         let mut sending_since = now();
         loop {
             pause(heartbeats::interval(timing)).await;
@@ -181,6 +196,7 @@ impl<E: Electorate> Term<'_, E> {
 
     async fn check_symptoms<P: Future>(&self, pause: impl Fn(Duration) -> P) {
         let LeaderHealth { timing, log, shared, .. } = self.health;
+        self.health.wait_serving().await;
         let since = now();
         loop {
             pause(heartbeats::interval(timing)).await;
