@@ -55,6 +55,9 @@ const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(2);
 /// Timeout for the reply to a keep-alive ping.
 const KEEP_ALIVE_LIMIT: Duration = Duration::from_secs(3);
 
+/// The same timeout during an upload, whose pings wait behind its data.
+const UPLOAD_KEEP_ALIVE_LIMIT: Duration = Duration::from_secs(60);
+
 /// Opens connections with the operator's certificate or access token.
 pub struct Connector {
     tls: ClientTlsConfig,
@@ -99,6 +102,12 @@ impl Connector {
             .connect_timeout(CONNECT_LIMIT)
             .http2_keep_alive_interval(KEEP_ALIVE_INTERVAL)
             .keep_alive_timeout(KEEP_ALIVE_LIMIT))
+    }
+
+    /// Returns a channel for an upload, which connects at its first use.
+    pub fn for_upload(&self, address: SocketAddr) -> Option<Channel> {
+        let endpoint = self.endpoint(address).ok()?.keep_alive_timeout(UPLOAD_KEEP_ALIVE_LIMIT);
+        Some(InterceptedService::new(endpoint.connect_lazy(), self.bearer.clone()))
     }
 
     async fn connect(&self, address: SocketAddr) -> (SocketAddr, Result<Channel, Failure>) {

@@ -197,6 +197,19 @@ impl Client {
         Ok(*message.downcast().expect("the operation returns this type"))
     }
 
+    /// Like [`Client::call_within`], on a separate connection that tolerates a slow link or a busy host.
+    ///
+    /// # Errors
+    /// Same as [`Client::call`].
+    pub async fn upload<T: 'static, F, Fut>(&self, limit: Duration, operation: F) -> Result<T, Failure>
+    where
+        F: Fn(Channel) -> Fut,
+        Fut: Future<Output = Result<Response<T>, Status>>,
+    {
+        let separate = || self.connector.for_upload(self.state().connection.as_ref()?.0);
+        self.call_within(limit, |shared| operation(separate().unwrap_or(shared))).await
+    }
+
     /// Runs an API call with retries. The call's type is erased, so that this loop is compiled once and not for each
     /// call.
     async fn call_erased(&self, limit: Duration, operation: &Operation<'_>) -> Result<AnyMessage, Failure> {

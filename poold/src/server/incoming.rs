@@ -22,6 +22,9 @@ const KEEPALIVE_IDLE: Duration = Duration::from_secs(30);
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
 const KEEPALIVE_PROBES: u32 = 3;
 
+/// Limit for the unsent data in a socket. On a slow link, an HTTP/2 ping would time out behind a full send buffer.
+const UNSENT_BYTES_MAX: u32 = 64 << 10;
+
 /// Delay after a failed accept, e.g. for lack of file descriptors. An immediate retry would only burn CPU time that is
 /// needed to close some.
 const ACCEPT_RETRY: Duration = Duration::from_millis(50);
@@ -57,6 +60,7 @@ pub fn incoming(
         async move {
             match accepted {
                 Ok(stream) => {
+                    socket2::SockRef::from(&stream).set_tcp_notsent_lowat(UNSENT_BYTES_MAX)?;
                     let id = connections.add(stream.peer_addr()?, stream.as_raw_fd());
                     let id = id.ok_or(io::ErrorKind::ConnectionRefused)?;
                     Ok(TrackedStream { stream, admission: CancellationToken::new(), connections, id })

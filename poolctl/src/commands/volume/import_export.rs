@@ -141,7 +141,7 @@ where
     // Don't retry the upload on a new connection: the pool discards a partial upload when its connection closes, and
     // the stream can be read only once.
     let stream = Arc::new(Mutex::new(Some(ReceiverStream::new(queue))));
-    let imported = session.client.call_within(IMPORT_LIMIT, |channel| {
+    let imported = session.client.upload(IMPORT_LIMIT, |channel| {
         let stream = stream.lock().unwrap_or_else(PoisonError::into_inner).take();
         let sent = stream.map(|stream| send(channel, stream));
         async move { sent.ok_or_else(connection_lost)?.await }

@@ -257,3 +257,17 @@ fn an_import_that_breaks_off_leaves_nothing() -> Result<()> {
     host.start_daemon()?;
     gone("daemon-dies")
 }
+
+#[test]
+#[ignore = "waits for a slow link: `cargo xtask test --long`"]
+fn imports_and_exports_complete_on_a_slow_link() -> Result<()> {
+    let _turn = tests::turn::mostly_idle();
+    let pool = Pool::builder().hosts(1).network(tests::Network::Namespaces).start()?;
+    let (source, copy) = (noise(pool.dir(), 4 << 20)?, pool.dir().join("copy.raw"));
+    pool.limit_link(0, Some(700))?;
+    pool.json(&["volume", "import", "disk", &text(&source)])?;
+    pool.json(&["volume", "export", "disk", &text(&copy)])?;
+    assert!(fs::read(&source)? == fs::read(copy)?);
+    assert_eq!(pool.json(&["image", "import", "file", &text(&source)])?["size_bytes"], 4 << 20);
+    Ok(())
+}
