@@ -244,9 +244,8 @@ pub async fn run(
     tasks.spawn(replica.links());
     tasks.spawn(poold_host::health::links::run(context.clone()));
     tasks.spawn(replica.handovers());
-    let identity = lease::LeaseIdentity { boot_id, incarnation: replica.incarnation() };
     tasks.spawn(networks.run(supervisor.clone(), lease.clone()));
-    tasks.spawn(lease::run_client(context.clone(), supervisor.clone(), leader.clone(), lease, identity));
+    tasks.spawn(lease::run_client(context.clone(), supervisor.clone(), leader.clone(), lease, boot_id));
     tasks.spawn(workloads::run(Arc::new(executor)));
     tasks.spawn(poold_host::facts::run(context.clone()));
     tasks.spawn(certificates::watch(context.clone()));

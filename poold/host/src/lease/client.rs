@@ -12,7 +12,7 @@ use poold_core::clock::{self, boottime, boottime_ns, unix_ms};
 use poold_core::context::NodeContext;
 use poold_core::polling::PollTimer;
 use proto::{
-    Incarnation, ProcessState,
+    ProcessState,
     v1::{ExtendLeaseRequest, RenewLeaseRequest, RenewLeaseResponse},
 };
 use std::{collections::BTreeSet, time::Duration};
@@ -56,14 +56,6 @@ impl LeaseClient {
     }
 }
 
-/// Identifies the incarnation of the host that requests a lease.
-pub struct LeaseIdentity {
-    /// Boot id of the host's kernel.
-    pub boot_id: String,
-    /// Incarnation of the host's replica store.
-    pub incarnation: Incarnation,
-}
-
 /// Whether a lease extension also confirms that the process is still placed on this host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Placement {
@@ -79,10 +71,10 @@ pub async fn run_client(
     supervisor: Supervisor,
     leader: LeaderHandle,
     client: LeaseClient,
-    identity: LeaseIdentity,
+    boot_id: String,
 ) {
     tokio::join!(
-        renew_task(&context, &supervisor, &leader, &client, &identity),
+        renew_task(&context, &supervisor, &leader, &client, &boot_id),
         pass_task(&context, &supervisor, &client),
         fencing::run(&context, &supervisor, client.lease.subscribe(), client.routers.subscribe())
     );
@@ -93,7 +85,7 @@ async fn renew_task(
     supervisor: &Supervisor,
     leader: &LeaderHandle,
     client: &LeaseClient,
-    identity: &LeaseIdentity,
+    boot_id: &str,
 ) {
     let Some(timing) = context.timing().await else { return };
     if context.shutdown.run_until_cancelled(super::machine::await_fencing(context)).await.is_none() {
@@ -117,7 +109,7 @@ async fn renew_task(
         _ = tokio::time::timeout(retry, ticks.next()) => {}
         () = context.shutdown.cancelled() => return}
         let Ok(answer) = answers.clone().try_reserve_owned() else { continue };
-        let request = renewal(context, supervisor, identity);
+        let request = renewal(context, supervisor, boot_id);
         let (context, leader) = (context.clone(), leader.clone());
         // Time out early, so that renewals sent to a dead leader don't block those to its successor.
         let limit = Duration::from_millis(timing.lease_renew_ms * 5 / 2);
@@ -186,12 +178,13 @@ async fn renew(context: &NodeContext, leader: &LeaderHandle, request: RenewLease
     }
 }
 
-fn renewal(context: &NodeContext, supervisor: &Supervisor, identity: &LeaseIdentity) -> RenewLeaseRequest {
+fn renewal(context: &NodeContext, supervisor: &Supervisor, boot_id: &str) -> RenewLeaseRequest {
     let processes = supervisor.processes();
     RenewLeaseRequest {
         host_id: context.host.0,
-        boot_id: identity.boot_id.clone(),
-        incarnation: identity.incarnation.0.clone(),
+        boot_id: boot_id.to_owned(),
+        // No release reads this field.
+        incarnation: String::new(),
         applied_index: context.consensus.local().revision,
         vms: processes.iter().filter_map(|process| process.key.subject.vm()).map(|vm| vm.0).collect(),
         clock_ms: unix_ms(),

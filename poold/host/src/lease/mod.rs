@@ -25,6 +25,6 @@ mod leader;
 mod machine;
 mod service;
 
-pub use client::{LeaseClient, LeaseIdentity, run_client};
+pub use client::{LeaseClient, run_client};
 pub use leader::{LeaderHandle, run_leader};
 pub use service::LeaseApi;

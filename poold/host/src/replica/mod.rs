@@ -51,7 +51,7 @@ use futures::future::{BoxFuture, FutureExt as _, Shared};
 use handover::Handovers;
 use housekeeping::Housekeeper;
 use poold_core::context::NodeContext;
-use proto::{Incarnation, StoreId};
+use proto::StoreId;
 use std::{
     path::{Path, PathBuf},
     sync::Arc,
@@ -93,15 +93,9 @@ pub struct Replica {
     stores: Stores,
     handovers: Handovers,
     opening: Shared<BoxFuture<'static, Opened>>,
-    incarnation: Incarnation,
 }
 
 impl Replica {
-    /// Returns the incarnation of this host's first block store, or its last announced one if it was slow to open.
-    pub fn incarnation(&self) -> Incarnation {
-        self.incarnation.clone()
-    }
-
     /// Returns the registry of all stores that this host serves.
     pub fn stores(&self) -> Stores {
         self.stores.clone()
@@ -206,14 +200,13 @@ pub async fn start(context: &NodeContext, boot_id: &str) -> Result<Replica, Repl
     // After a reboot no guest needs the lease, and renewing it would delay their restart elsewhere.
     let state = context.consensus.local();
     let restarted = state.hosts.get(&context.host).filter(|host| is_slow && host.boot_id == boot_id);
-    let incarnation = if let Some(announced) = restarted.and_then(|host| host.incarnation.clone()) {
+    if restarted.is_some_and(|host| host.incarnation.is_some()) {
         tracing::info!("the block store is still opening; the daemon starts without it");
-        announced
     } else {
         let failed = |source| ReplicaError::Store { dir: store_dir(&context.data_dir), source };
-        opening.clone().await.map_err(failed)?.0.incarnation()
-    };
-    Ok(Replica { context, boot_id, stores, handovers, opening, incarnation })
+        opening.clone().await.map_err(failed)?;
+    }
+    Ok(Replica { context, boot_id, stores, handovers, opening })
 }
 
 async fn open(context: NodeContext, boot_id: String, stores: Stores, handovers: Handovers) -> Opened {
