@@ -43,6 +43,7 @@ pub struct LocalFacts {
 }
 
 /// Facts reported by each host. Hosts that did not answer are absent.
+/// The replicas of each host are sorted by volume.
 #[derive(Debug, Default)]
 pub struct Facts(pub BTreeMap<HostId, AgentFacts>);
 
@@ -198,9 +199,9 @@ impl Facts {
     #[must_use]
     pub fn used_bytes(&self, host: HostId, volume: VolumeId) -> Option<u64> {
         let facts = self.0.get(&host)?;
-        let of = facts.replicas.iter().find(|replica| replica.volume_id == volume.0);
+        let of = facts.replicas.binary_search_by_key(&volume.0, |replica| replica.volume_id);
         // Report 0 for a replica that the host doesn't list: it was never written and uses no space.
-        Some(of.map_or(0, |replica| replica.used_bytes))
+        Some(of.map_or(0, |index| facts.replicas[index].used_bytes))
     }
 
     /// Returns the IP addresses that a VM's guest has reported for the NIC with this MAC address.

@@ -276,7 +276,9 @@ impl Agents {
     pub async fn facts_of(&self, hosts: impl IntoIterator<Item = HostId>) -> Facts {
         let hosts: BTreeSet<HostId> = hosts.into_iter().collect();
         let asked = hosts.into_iter().map(|host| async move { Some((host, self.facts(host).await?)) });
-        Facts(futures::future::join_all(asked).await.into_iter().flatten().collect())
+        let mut facts = Facts(futures::future::join_all(asked).await.into_iter().flatten().collect());
+        facts.0.values_mut().for_each(|host| host.replicas.sort_unstable_by_key(|it| it.volume_id));
+        facts
     }
 
     async fn facts(&self, host: HostId) -> Option<AgentFacts> {
