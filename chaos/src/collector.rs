@@ -199,7 +199,7 @@ impl Tail<'_> {
 /// Converts a console line of the probe guest to an observation about its memory or disk, if it contains one.
 pub(crate) fn guest_line(line: Line) -> Option<GuestLine> {
     Some(match line {
-        Line::Boot { disk_counter, errors, .. } => GuestLine::Boot { disk_counter, errors },
+        Line::Boot { disk_counter, errors, id, .. } => GuestLine::Boot { disk_counter, errors, id },
         Line::Disk { acked } => GuestLine::Acked { counter: acked, errors: 0 },
         Line::Beat { acked, errors, .. } => GuestLine::Acked { counter: acked, errors },
         Line::Error(text) => GuestLine::Error { text },

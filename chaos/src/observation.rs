@@ -225,7 +225,12 @@ pub enum Answer {
 #[serde(tag = "line", rename_all = "kebab-case")]
 pub enum GuestLine {
     /// The guest has booted and read the write counter `disk_counter` from its disk.
-    Boot { disk_counter: u64, errors: u64 },
+    Boot {
+        disk_counter: u64,
+        errors: u64,
+        #[serde(default)]
+        id: u64,
+    },
     /// The disk has acknowledged the guest's writes up to this counter.
     Acked { counter: u64, errors: u64 },
     /// The guest found its memory or disk inconsistent.
@@ -323,7 +328,7 @@ mod tests {
     #[test]
     fn a_timeline_reads_back_as_it_was_seen() {
         let copy = CopyId { vm: 1, epoch: 2, host: "h1".to_owned(), process: 3 };
-        let line = GuestLine::Boot { disk_counter: 4, errors: 0 };
+        let line = GuestLine::Boot { disk_counter: 4, errors: 0, id: 1 };
         let promises = vec![(30, 3), (35, 1)];
         for seen in
             [Seen::Guest { copy, offset: 0, line }, Seen::Promises { host: "h1".to_owned(), promises }]

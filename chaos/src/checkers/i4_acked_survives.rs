@@ -45,7 +45,7 @@ fn check_guests(observations: &[Observation]) -> Vec<Violation> {
             let who = format!("vm-{vm}, epoch {} at {}", line.copy.epoch, line.copy.host);
             let mut violation = |text: String| violations.push(Violation::new("I4", line.at_ms, text));
             match line.line {
-                GuestLine::Boot { disk_counter, errors } => {
+                GuestLine::Boot { disk_counter, errors, .. } => {
                     if *disk_counter < acked {
                         violation(format!(
                             "{who}: found counter {disk_counter} at boot, but {acked} was acknowledged"
@@ -133,6 +133,8 @@ mod tests {
         let mut seen = vec![guest(1, &a, 0, boot(0)), guest(2, &a, 40, acked(9))];
         seen.extend([guest(3, &b, 0, boot(0)), guest(3, &b, 40, acked(9)), guest(4, &b, 80, acked(12))]);
         assert_eq!(check(&seen), []);
+        seen[2] = guest(3, &b, 0, GuestLine::Boot { disk_counter: 0, errors: 0, id: 2 });
+        assert_eq!(check(&seen).len(), 1, "another boot has lost all writes");
     }
 
     #[test]
@@ -157,7 +159,7 @@ mod tests {
         let a = copy(1, "h1");
         assert_eq!(check(&[guest(1, &a, 0, GuestLine::Error { text: "page 7".to_owned() })]).len(), 1);
         assert_eq!(check(&[guest(1, &a, 0, GuestLine::Acked { counter: 1, errors: 1 })]).len(), 1);
-        assert_eq!(check(&[guest(1, &a, 0, GuestLine::Boot { disk_counter: 0, errors: 2 })]).len(), 1);
+        assert_eq!(check(&[guest(1, &a, 0, GuestLine::Boot { disk_counter: 0, errors: 2, id: 1 })]).len(), 1);
     }
 
     #[test]

@@ -85,7 +85,7 @@ mod examples {
     }
 
     pub fn boot(disk_counter: u64) -> GuestLine {
-        GuestLine::Boot { disk_counter, errors: 0 }
+        GuestLine::Boot { disk_counter, errors: 0, id: 1 }
     }
 
     pub fn acked(counter: u64) -> GuestLine {

@@ -14,6 +14,8 @@ pub enum Line {
         verified: u64,
         /// Number of blocks that failed verification.
         errors: u64,
+        /// Tells boots apart that find the same disk; 0 for the probe of a release.
+        id: u64,
     },
     /// The guest reports how many of its numbered disk writes have been acknowledged.
     Disk {
@@ -70,6 +72,7 @@ pub fn parse_line(line: &str) -> Option<Line> {
             disk_counter: get("disk_counter")?,
             verified: get("verified")?,
             errors: get("errors")?,
+            id: get("id").unwrap_or(0),
         }),
         "net" => match rest.strip_prefix("net ip=") {
             Some(address) => Some(Line::Address(address.to_owned())),
@@ -120,7 +123,7 @@ impl Summary {
         let mut summary = Self::default();
         for line in lines {
             match line {
-                Line::Boot { disk_counter, verified, errors } => {
+                Line::Boot { disk_counter, verified, errors, .. } => {
                     summary.boots += 1;
                     (summary.disk_counter, summary.verified) = (*disk_counter, *verified);
                     (summary.beat, summary.acked) = (0, 0);
@@ -157,7 +160,7 @@ impl Summary {
 mod tests {
     use super::*;
 
-    const CONSOLE: &str = "noise\nPROBE boot disk_counter=41 verified=40 errors=0 more=x\r\nPROBE disk acked=42\n\
+    const CONSOLE: &str = "noise\nPROBE boot disk_counter=41 verified=40 errors=0 id=7 more=x\r\nPROBE disk acked=42\n\
         PROBE beat=1 pass=3 acked=43 errors=0\nPROBE ERROR memory page=7\nPROBE beat=2 pa";
 
     #[test]
@@ -165,7 +168,7 @@ mod tests {
         assert_eq!(
             parse(CONSOLE),
             vec![
-                Line::Boot { disk_counter: 41, verified: 40, errors: 0 },
+                Line::Boot { disk_counter: 41, verified: 40, errors: 0, id: 7 },
                 Line::Disk { acked: 42 },
                 Line::Beat { beat: 1, pass: 3, acked: 43, errors: 0 },
                 Line::Error("memory page=7".to_owned()),

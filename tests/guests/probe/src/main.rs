@@ -4,7 +4,7 @@
 //! page, writes and flushes stamped blocks on its first disk, and reports on the serial port:
 //!
 //! ```text
-//! PROBE boot disk_counter=41 verified=41 errors=0      the state of the disk at boot
+//! PROBE boot disk_counter=41 verified=41 errors=0 id=7  the state of the disk at boot; `id` differs for each boot
 //! PROBE disk acked=49                                   everything up to this counter was flushed
 //! PROBE size blocks=8192 errors=0                       the disk was resized, and its last block works
 //! PROBE beat=1 pass=0 acked=49 errors=0                 a heartbeat, after every turn
@@ -93,7 +93,7 @@ extern "C" fn guest_main(start_info: u64) -> ! {
     });
     let (counter, verified) =
         journal.as_ref().map_or((0, 0), |journal| (journal.counter(), journal.verified()));
-    say!("PROBE boot disk_counter=", counter, " verified=", verified, " errors=", errors);
+    say!("PROBE boot disk_counter=", counter, " verified=", verified, " errors=", errors, " id=", sleep::ticks());
     let mut net = if params.net { net::Net::open(params.peer) } else { None };
     let mut agent = match params.agent {
         0 => None,
