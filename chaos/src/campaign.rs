@@ -96,7 +96,7 @@ impl Config {
 /// Returns how many of `vms` run on q35: those that were `requested`, or all on a machine without KVM.
 #[must_use]
 pub fn q35_vms(requested: usize, vms: usize) -> usize {
-    if tests::skip::Need::Kvm.is_met() { requested.min(vms) } else { vms }
+    if tests::kvm_is_missing().is_none() { requested.min(vms) } else { vms }
 }
 
 /// Selects disks that can simulate a power cut, if this machine supports them.

@@ -59,7 +59,7 @@ pub use fabric::{Network, Traffic};
 pub use guest::memory::GuestMemory;
 pub use host::{Accelerator, Host};
 pub use output::Output;
-pub use pool::{Injection, MemoryVerification, Pool, PoolBuilder, Timing};
+pub use pool::{Injection, MemoryVerification, Pool, PoolBuilder, Timing, kvm_is_missing};
 pub use process::{ProcessId, VmProcess};
 pub use redundancy::Link;
 pub use running::Running;

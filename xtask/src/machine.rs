@@ -3,11 +3,8 @@
 use crate::install::install;
 use anyhow::{Result, bail};
 use kvm_host::speed;
-use nix::sys::stat::{major, minor, stat};
-use nix::unistd::{AccessFlags, access};
-use skip::NO_KVM;
-use std::path::Path;
 use tests::debian::systems::{KEYRING, tools_of};
+use tests::kvm_is_missing;
 
 /// Tools for network namespaces and for the networks of guests.
 pub const NETWORK_TOOLS: &str = "ip nsenter nft iptables-nft dnsmasq wg";
@@ -63,28 +60,6 @@ pub fn prepare_lab() -> Result<()> {
         NETWORK_TOOLS,
         "qemu-system-x86_64 /bin/busybox dpkg-deb strip ldd mkfs.ext4 sfdisk",
     ])
-}
-
-/// Major and minor device number of the real /dev/kvm.
-const KVM_DEVICE: (u64, u64) = (10, 232);
-
-/// Returns the reason why KVM is unusable on this machine, or `None` if it is usable.
-pub fn kvm_is_missing() -> Option<String> {
-    if std::env::var_os(NO_KVM).is_some() {
-        return Some(format!("{NO_KVM} is set"));
-    }
-    let device = Path::new("/dev/kvm");
-    match access(device, AccessFlags::R_OK | AccessFlags::W_OK) {
-        Ok(()) => {}
-        Err(nix::errno::Errno::ENOENT) => return Some(
-            "/dev/kvm is missing (turn on virtualisation in the firmware, or `modprobe kvm-intel` or `kvm-amd`)".to_owned(),
-        ),
-        Err(error) => return Some(format!(
-            "/dev/kvm can't be used: {error} (run as root or `usermod -aG kvm $USER`, then log in again)"
-        )),
-    }
-    let number = stat(device).map(|found| (major(found.st_rdev), minor(found.st_rdev)));
-    (number != Ok(KVM_DEVICE)).then(|| "/dev/kvm is not the KVM device".to_owned())
 }
 
 /// Returns the reason why this machine cannot run full Linux guests, or `None` if it can.

@@ -3,6 +3,8 @@
 mod logs;
 mod needs;
 
+pub use needs::kvm_is_missing;
+
 use anyhow::{Context, Result};
 use serde_json::Value;
 use std::fs;

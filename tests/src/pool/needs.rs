@@ -2,10 +2,36 @@
 
 use super::PoolBuilder;
 use anyhow::Result;
-use skip::Need;
+use nix::sys::stat::{major, minor, stat};
+use nix::unistd::{AccessFlags, access};
+use skip::{NO_KVM, Need};
+use std::path::Path;
 
 /// The test executable whose pools run VMs. Other pools start without KVM, with a placeholder for the device.
 const WITH_VMS: &str = "with_vms";
+
+/// Major and minor device number of the real /dev/kvm.
+const KVM_DEVICE: (u64, u64) = (10, 232);
+
+/// Returns the reason why KVM is unusable on this machine, or `None` if it is usable.
+#[must_use]
+pub fn kvm_is_missing() -> Option<String> {
+    if std::env::var_os(NO_KVM).is_some() {
+        return Some(format!("{NO_KVM} is set"));
+    }
+    let device = Path::new("/dev/kvm");
+    match access(device, AccessFlags::R_OK | AccessFlags::W_OK) {
+        Ok(()) => {}
+        Err(nix::errno::Errno::ENOENT) => return Some(
+            "/dev/kvm is missing (turn on virtualisation in the firmware, or `modprobe kvm-intel` or `kvm-amd`)".to_owned(),
+        ),
+        Err(error) => return Some(format!(
+            "/dev/kvm can't be used: {error} (run as root or `usermod -aG kvm $USER`, then log in again)"
+        )),
+    }
+    let number = stat(device).map(|found| (major(found.st_rdev), minor(found.st_rdev)));
+    (number != Ok(KVM_DEVICE)).then(|| "/dev/kvm is not the KVM device".to_owned())
+}
 
 impl super::Pool {
     /// Returns whether the pool's probe guests run on q35 with an emulated CPU.
@@ -57,7 +83,7 @@ impl PoolBuilder {
     /// Like [`Self::emulated`], but only on a machine without KVM.
     #[must_use]
     pub fn emulated_without_kvm(self) -> Self {
-        if Need::Kvm.is_met() { self } else { self.emulated() }
+        if kvm_is_missing().is_none() { self } else { self.emulated() }
     }
 
     /// Skips the calling test if this machine can't run the pool.

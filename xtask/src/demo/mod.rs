@@ -41,7 +41,7 @@ fn programs() -> Result<PathBuf> {
 
 /// On a machine without KVM, makes the pool an emulated one, and installs or names the packages for that.
 fn fit_to_machine(builder: PoolBuilder) -> Result<PoolBuilder> {
-    let Some(why) = machine::kvm_is_missing() else { return Ok(builder) };
+    let Some(why) = tests::kvm_is_missing() else { return Ok(builder) };
     println!("{why}: the VM runs in QEMU with an emulated CPU, and not on the built-in hypervisor");
     install(&[skip::tools::Q35]).map(|()| builder.emulated())
 }

@@ -287,7 +287,7 @@ static STEPS: &[Step] = &[
 ];
 
 fn has_kvm() -> bool {
-    machine::kvm_is_missing().is_none()
+    ::tests::kvm_is_missing().is_none()
 }
 
 /// The directory of the programs under test.
@@ -425,7 +425,7 @@ fn prepare(steps: &[&Step]) -> Result<Option<anyhow::Error>> {
         "root is needed for {}: repeat the command with `sudo -E $(command -v cargo)`",
         privileged.join(", ")
     );
-    if let Some(why) = machine::kvm_is_missing() {
+    if let Some(why) = ::tests::kvm_is_missing() {
         println!(
             "{why}: tests that need KVM are skipped, and the step `lab` runs some of them under emulation"
         );
