@@ -183,6 +183,9 @@ pub(crate) fn run_watched_on(
         done
     });
     pool.copy_logs(&logs);
+    // A pool that the run has broken lists no events.
+    let events = pool.poolctl(&["event", "list", "--timeout", "5s"]).map(|it| it.stdout).unwrap_or_default();
+    fs::write(config.dir.join("events.txt"), events).context("save the pool's events")?;
     record_panics(&pool, &recorder);
     record_lost_writes(&logs, &recorder);
     record_floods(&logs, &recorder);
@@ -333,9 +336,10 @@ impl Faults<'_> {
                 Ok(struck) => active.push((own, struck)),
                 Err(error) => {
                     let text = format!("fault {own} ({}) found no victim: {error:#}", fault.kind());
-                    self.recorder.add(match fault {
-                        Fault::MaintainAll => Seen::Stuck { what: format!("{error:#}") },
-                        _ => Seen::Note { text },
+                    self.recorder.add(if announced && fault.is_maintenance() {
+                        Seen::Stuck { what: format!("{error:#}") }
+                    } else {
+                        Seen::Note { text }
                     });
                     if announced {
                         self.recorder.add(Seen::FaultEnds { number: own });

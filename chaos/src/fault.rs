@@ -149,6 +149,12 @@ pub enum Fault {
 }
 
 impl Fault {
+    /// Returns whether this is planned work, which must succeed.
+    #[must_use]
+    pub fn is_maintenance(self) -> bool {
+        matches!(self, Self::MaintainAll | Self::Redundant { case: Redundant::Maintain, .. })
+    }
+
     /// Returns the name of the fault's kind, for the summary.
     #[must_use]
     pub fn kind(self) -> &'static str {

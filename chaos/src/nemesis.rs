@@ -103,7 +103,7 @@ pub fn strike(pool: &Pool, vms: &[String], fault: Fault, announce: impl FnOnce(&
         Fault::Mistake { mistake, .. } => bail!("{}: people make their mistakes themselves", mistake.name()),
         Fault::MaintainAll => {
             announce("all hosts");
-            redundant::maintain_all(pool).map(|()| Undo::Nothing)?
+            redundant::maintain(pool, &[]).map(|()| Undo::Nothing)?
         }
         Fault::ColdBoot { order, .. } => {
             announce("all hosts");

@@ -8,7 +8,8 @@ use std::time::Duration;
 use tests::{Host, Link, Pool, wait::wait_for};
 
 pub const ZONES: &str = "abc";
-const MAINTENANCE_DEADLINE: Duration = Duration::from_secs(600);
+const ONE_HOST_DEADLINE: Duration = Duration::from_secs(180);
+const ALL_HOSTS_DEADLINE: Duration = Duration::from_secs(600);
 
 pub fn prepare(pool: &Pool) -> Result<()> {
     pool.add_spare_link()?;
@@ -68,18 +69,18 @@ pub fn strike(pool: &Pool, host: &Host, case: Redundant) -> Result<()> {
     }
 }
 
-/// Runs `host maintain` for these hosts, or all, with a command that stops the host's daemon for a while.
-fn maintain(pool: &Pool, hosts: &[&str]) -> Result<()> {
+/// Runs `host maintain` for these hosts, or all, with a command that stops the host's daemon for a while. Like an
+/// operator, it repeats `host maintain` if that stops at an obstacle.
+pub fn maintain(pool: &Pool, hosts: &[&str]) -> Result<()> {
     let pids: String =
         pool.hosts().iter().filter_map(|it| Some(format!("{}={};", it.name(), it.daemon()?.pid))).collect();
     let script = format!(r#"{pids} eval "pid=\$$HOST"; kill -STOP $pid; sleep 5; kill -CONT $pid"#);
     let mut command = pool.poolctl_command(&["host", "maintain", "--no-reboot", "--run", &script]);
-    tests::output::run(command.args(hosts), MAINTENANCE_DEADLINE)?.ok().map(drop)
-}
-
-/// Maintains all hosts in turn. Like an operator, it repeats the command if that stops at an obstacle.
-pub fn maintain_all(pool: &Pool) -> Result<()> {
-    wait_for(MAINTENANCE_DEADLINE, "all hosts are maintained", || maintain(pool, &[]).map(|()| true))
+    command.args(hosts);
+    let deadline = if hosts.is_empty() { ALL_HOSTS_DEADLINE } else { ONE_HOST_DEADLINE };
+    wait_for(deadline, "the maintenance ends", || {
+        tests::output::run(&mut command, deadline)?.ok().map(|_| true)
+    })
 }
 
 /// Also cleans up after a fault that has failed half way.

@@ -32,8 +32,8 @@ fn name(volume: usize) -> String {
 impl<'a> Bulk<'a> {
     pub fn fill(pool: &'a Pool, recorder: &'a Recorder, seed: u64) -> Result<Self> {
         let volume_bytes = (CHUNKS * CHUNK_BYTES) as u64;
-        let missing = (disk_bytes(pool, "capacity_bytes")? * FILL_PERCENT / 100)
-            .saturating_sub(disk_bytes(pool, "used_bytes")?);
+        let [used, capacity] = disk_bytes(pool)?;
+        let missing = (capacity * FILL_PERCENT / 100).saturating_sub(used);
         let count = usize::try_from(missing / volume_bytes / u64::from(REPLICAS))?;
         let (random, stamps) = (StdRng::seed_from_u64(seed), vec![vec![vec![0]; CHUNKS]; count]);
         let mut bulk = Self { pool, recorder, random, stamps, job: Job::new("overwriting") };

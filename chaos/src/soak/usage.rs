@@ -17,9 +17,11 @@ pub struct Sampler<'a> {
     logged: Option<(Instant, u64)>,
 }
 
-/// Returns the sum of a field of `disk list`.
-pub fn disk_bytes(pool: &Pool, field: &str) -> Result<u64> {
-    Ok(pool.items(&["disk", "list"])?.iter().filter_map(|disk| disk[field].as_u64()).sum())
+/// Returns the used bytes and the capacity of all disks.
+pub fn disk_bytes(pool: &Pool) -> Result<[u64; 2]> {
+    let disks = pool.items(&["disk", "list"])?;
+    Ok(["used_bytes", "capacity_bytes"]
+        .map(|field| disks.iter().filter_map(|disk| disk[field].as_u64()).sum()))
 }
 
 /// Returns the space that the files below `dir` occupy, without those in `except`.
@@ -81,7 +83,7 @@ impl<'a> Sampler<'a> {
     }
 
     fn sample_state(&self) -> Result<()> {
-        self.record(Resource::LiveDataKib, POOL, disk_bytes(self.pool, "used_bytes")? >> 10);
+        self.record(Resource::LiveDataKib, POOL, disk_bytes(self.pool)?[0] >> 10);
         let file = self.pool.dir().join("state.backup");
         fs::remove_file(&file).ok();
         self.pool.poolctl(&["--timeout", "10s", "pool", "backup", &file.to_string_lossy()])?.ok()?;
