@@ -404,7 +404,12 @@ fn remove_daemon_namespaces(host: &str) {
             .map(|it| String::from_utf8_lossy(&it.stdout).into_owned())
             .unwrap_or_default()
     };
-    for name in print(&["-n", host, "link"]).split_whitespace().filter(|word| word.starts_with("poold-")) {
+    // A namespace gets an ID in the host's when a link to it is listed, and keeps it after that link is deleted.
+    print(&["-n", host, "link"]);
+    let listed = print(&["-n", host, "netns", "list"]);
+    for (name, _) in
+        listed.lines().filter(|line| line.starts_with("poold-")).filter_map(|line| line.split_once(" (id"))
+    {
         for pid in print(&["netns", "pids", name]).lines().filter_map(|pid| pid.parse().ok()) {
             nix::sys::signal::kill(nix::unistd::Pid::from_raw(pid), nix::sys::signal::SIGKILL).ok();
         }

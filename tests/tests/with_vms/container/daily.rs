@@ -174,7 +174,7 @@ fn container_returns_from_a_revert_and_from_the_loss_of_its_pool() -> Result<()>
 
     let spare = one_host()?;
     recover_on(&spare, &target)?;
-    wait_for(SOON, "the host has probed QEMU", || Ok(spare.run("host show h1")?["qemu"].is_object()))?;
+    spare.wait_qemu()?;
     run_all(&spare, "backup restore --all; vm start db; volume show data")?;
     assert_eq!(shell(&spare, "db", read)?, "row sesame/old\n");
     Ok(())
