@@ -65,7 +65,7 @@ cp "$boot/usr/lib/grub/x86_64-efi-signed/grubx64.efi.signed" "$esp/grubx64.efi"
 cp "$boot"/boot/vmlinuz-* "$esp/linux"
 bsdtar --format newc --zstd -cf "$esp/initrd" -C "$initrd" .
 cat > "$esp/grub.cfg" <<MENU
-linux /EFI/debian/linux console=ttyS0 loglevel=3 mitigations=off cryptomgr.notests no_timer_check \
+linux /EFI/debian/linux console=ttyS0 loglevel=3 mitigations=off norandmaps cryptomgr.notests no_timer_check \
     memhp_default_state=online_movable
 initrd /EFI/debian/initrd
 boot

@@ -8,7 +8,7 @@ mkdir -p "$work/cd/boot/grub" mirror/pool
 cp "$work"/netboot/usr/lib/debian-installer/images/12/amd64/text/debian-installer/amd64/{linux,initrd.gz} "$work/cd"
 cat > "$work/cd/boot/grub/grub.cfg" <<MENU
 linux /linux auto=true priority=critical url=http://10.99.0.254/preseed.cfg DEBIAN_FRONTEND=text TERM=dumb \
-    --- console=ttyS0,115200 mitigations=off no_timer_check quiet
+    --- console=ttyS0,115200 mitigations=off norandmaps no_timer_check quiet
 initrd /initrd.gz
 boot
 MENU
@@ -55,7 +55,7 @@ SCRIPT
 component make-bootable 7000 'Depends: installed-base' <<'SCRIPT'
 . /usr/share/debconf/confmodule
 apt-install grub-pc
-echo 'GRUB_TIMEOUT=0 GRUB_CMDLINE_LINUX="console=ttyS0 mitigations=off no_timer_check"' >> /target/etc/default/grub
+echo 'GRUB_TIMEOUT=0 GRUB_CMDLINE_LINUX="console=ttyS0 mitigations=off norandmaps no_timer_check"' >> /target/etc/default/grub
 in-target sh -ec 'grub-install /dev/vda; update-grub; echo root:installed | chpasswd'
 sync
 echo 'The installation is complete' > /dev/ttyS0

@@ -105,8 +105,9 @@ impl Cluster {
             "vm create {NODE} --machine q35 --vcpus 1 --memory 768MiB --kernel linux --initrd initrd --disk root \
              --net lan --label k8s=lab"
         ))?;
-        let cmdline =
-            format!("console=ttyS0 quiet mitigations=off no_timer_check name={NODE} address=10.7.0.2");
+        let cmdline = format!(
+            "console=ttyS0 quiet mitigations=off norandmaps no_timer_check name={NODE} address=10.7.0.2"
+        );
         pool.json(&["vm", "set", NODE, "--cmdline", &cmdline])?;
         pool.start_vm(NODE, Some("h1"))?;
         Guest::log_in(pool, NODE, Login { steps: &[("GUEST ready", "")] })

@@ -95,7 +95,7 @@ impl Guest {
         BootConfig {
             kernel: lab_file("guest/vmlinuz"),
             initrd: Some(lab_file("guest/initrd")),
-            cmdline: "console=ttyS0 quiet panic=-1".to_owned(),
+            cmdline: "console=ttyS0 quiet panic=-1 norandmaps".to_owned(),
         }
     }
 

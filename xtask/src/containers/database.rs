@@ -10,7 +10,7 @@ use tests::containers::Image;
 use tests::guest::migrations::MigrationStats;
 use tests::wait::{wait_for, wait_until};
 
-const OPTIONS: &str = "--memory 256MiB --volume db-data:/var/lib/postgresql/data";
+const OPTIONS: &str = "--memory 256MiB --cmdline norandmaps --volume db-data:/var/lib/postgresql/data";
 
 /// Minimum number of commits before each step.
 const ROWS: u64 = 50;

@@ -19,7 +19,10 @@ pub fn run(testbed: &Testbed) -> Result<Value> {
         Image::Systemd.root_archive()?
     ))?;
     let began = Instant::now();
-    testbed.poolctl(&format!("vm create shop --from debian-ct --disk-size 2GiB {}", testbed.options()))?;
+    testbed.poolctl(&format!(
+        "vm create shop --from debian-ct --disk-size 2GiB --cmdline norandmaps {}",
+        testbed.options()
+    ))?;
     let address = testbed.address("shop")?;
     ensure!(testbed.page(address)?.contains("nginx"), "nginx serves another page");
     let state = testbed.exec("shop", "uname -n; systemctl is-system-running --wait || systemctl --failed")?;

@@ -42,7 +42,7 @@ mkdir -p boot/grub
 cat > boot/grub/grub.cfg <<MENU
 menuentry 'Debian GNU/Linux' {
 	search --no-floppy --fs-uuid --set=root $2
-	linux	/boot/vmlinuz-$version root=UUID=$2 ro console=ttyS0 quiet
+	linux	/boot/vmlinuz-$version root=UUID=$2 ro console=ttyS0 quiet norandmaps
 	initrd	/boot/initrd.img-$version
 }
 MENU

@@ -25,7 +25,7 @@ const UUID: &str = "0c0ffee1-52c4-4c1c-8a55-b2a6d6c71f30";
 
 const MENU: &str = r"menuentry 'Small' {
 	search --no-floppy --fs-uuid --set=root $UUID
-	linux	/boot/vmlinuz root=UUID=$UUID ro console=ttyS0 quiet
+	linux	/boot/vmlinuz root=UUID=$UUID ro console=ttyS0 quiet norandmaps
 	initrd	/boot/initrd.img
 }
 ";
