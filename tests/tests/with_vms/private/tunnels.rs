@@ -84,6 +84,9 @@ fn tunnels_survive_a_dead_daemon_a_reboot_and_a_failed_link_but_not_a_removal() 
     mesh.wait_connected("creation")?;
     mesh.check_wire()?;
 
+    let script = "ip netns exec $(ip link | grep -m1 -o 'poold-.*-overlay') wg show all public-key";
+    let key = || mesh.is_encrypted.then(|| sh(&pool.namespaces(2)?.0, script)).transpose();
+    let old_key = key()?;
     last.kill9_daemon()?;
     mesh.wait_connected("a dead daemon")?;
     // As in a reboot, the host loses its tunnel and its key.
@@ -95,6 +98,7 @@ fn tunnels_survive_a_dead_daemon_a_reboot_and_a_failed_link_but_not_a_removal() 
     assert!(!mesh.echoes(0, 2)?);
     last.start_daemon()?;
     mesh.wait_connected("a reboot")?;
+    assert_eq!(key()? != old_key, mesh.is_encrypted, "{old_key:?}");
 
     pool.wait_hosts_up()?;
     pool.add_spare_link()?;
