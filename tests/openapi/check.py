@@ -1,5 +1,6 @@
 """Starts a pool, fills it through a generated client, and fuzzes it with Schemathesis. `run` starts this in its sandbox."""
 
+import contextlib
 import json
 import os
 import subprocess
@@ -15,8 +16,9 @@ START_SECONDS_MAX = 120
 
 # Streams that need not end, which Schemathesis would read forever.
 ENDLESS = "Watch|Follow|Screen"
-# Calls that would occupy or remove the objects that the other calls need. They are fuzzed last.
-DESTRUCTIVE = "Start|Reboot|Wake|Delete.*|Remove|Replace|Leave|Retire|Cordon|Drain|Rekey|RotateCa|FinishCa"
+# Calls that would occupy or remove the objects that the other calls need. They are fuzzed last. FinishCa is fuzzed
+# before RotateCa: the end of a rotation closes all connections, which Schemathesis counts as an error.
+DESTRUCTIVE = "Start|Reboot|Wake|Delete.*|Remove|Replace|Leave|Retire|Cordon|Drain|Rekey|RotateCa"
 
 
 def start_pool() -> dict[str, str]:
@@ -47,6 +49,19 @@ def fuzz(url: str, token: dict[str, str], selection: list[str]) -> bool:
     return subprocess.run([*command, *selection, *sys.argv[1:]], env=os.environ | variables).returncode == 0
 
 
+def finish_rotation(host: httpx.Client) -> None:
+    """Ends the fuzzer's CA rotation. As the manual asks, it repeats a request that has lost its connection."""
+    assert host.get("/api/v1/PoolService/Show").json()["ca_rotating"]
+    deadline = time.monotonic() + START_SECONDS_MAX
+    while time.monotonic() < deadline:
+        with contextlib.suppress(httpx.TransportError):
+            assert not host.post("/api/v1/PoolService/FinishCa", json={}).is_server_error
+            time.sleep(1)
+            if not host.get("/api/v1/PoolService/Show").raise_for_status().json()["ca_rotating"]:
+                return
+    sys.exit("the CA rotation does not finish")
+
+
 def main() -> None:
     if os.getpid() != 1 or os.getcwd() != "/scratch":
         sys.exit("start this with tests/openapi/run, which isolates the pool")
@@ -58,6 +73,7 @@ def main() -> None:
         fuzz(url, token, ["--exclude-path-regex", f"/({ENDLESS}|{DESTRUCTIVE})$"]),
         fuzz(url, token, ["--include-path-regex", f"/({DESTRUCTIVE})$"]),
     ]
+    finish_rotation(host)
     log = Path("poold.log").read_text(errors="replace").splitlines()
     panics = [log[number : number + 2] for number, line in enumerate(log) if "panicked" in line]
     assert not panics, panics
