@@ -56,7 +56,11 @@ fn placeholder_library(run: &Path) -> Result<Option<String>> {
     device.is_err().then(|| compile("kvm-placeholder", KVM_PLACEHOLDER, run)).transpose()
 }
 
-fn compile(name: &str, code: &str, run: &Path) -> Result<String> {
+/// Compiles C code to a shared library in the run directory, unless that exists, and returns its path.
+///
+/// # Errors
+/// Fails if no C compiler is installed.
+pub fn compile(name: &str, code: &str, run: &Path) -> Result<String> {
     let (source, library) = (run.join(format!("{name}.c")), run.join(format!("{name}.so")));
     if !library.exists() {
         fs::write(&source, code)?;

@@ -18,6 +18,12 @@ fn pause(waited: Duration) -> Duration {
     (waited / POLL_INTERVAL_DIVISOR).clamp(POLL_INTERVAL_MIN, POLL_INTERVAL_MAX)
 }
 
+/// Returns the pause after a poll that `took` this long. Without it, `poolctl` and its TLS handshakes take half of the
+/// lab's only CPU.
+fn pause_in_lab(took: Duration) -> Duration {
+    std::env::var_os("LAB_DIR").map_or(Duration::ZERO, |_| (took * 5).min(Duration::from_secs(3)))
+}
+
 /// Polls `look` until it returns a value, and returns that value.
 ///
 /// `Ok(None)` means "not yet". So does an error, because calls fail while a host is being killed.
@@ -31,6 +37,7 @@ pub fn wait_until<T>(
 ) -> Result<T> {
     let start = Instant::now();
     loop {
+        let polled = Instant::now();
         let last = match look() {
             Ok(Some(value)) => return Ok(value),
             Ok(None) => None,
@@ -42,7 +49,7 @@ pub fn wait_until<T>(
                 None => bail!("timed out after {deadline:?}: {what}"),
             }
         }
-        std::thread::sleep(pause(start.elapsed()));
+        std::thread::sleep(pause(start.elapsed()).max(pause_in_lab(polled.elapsed())));
     }
 }
 

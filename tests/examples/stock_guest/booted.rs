@@ -1,10 +1,9 @@
-//! Scenarios for an already booted Debian image with cloud-init and `qemu-guest-agent`. Each run tests one operation,
-//! so that a failed run identifies it.
+//! Operations on an already booted Debian image with cloud-init and `qemu-guest-agent`. They share one boot.
 
 use crate::Steps;
 use crate::network;
-use crate::system::{System, import};
-use anyhow::{Context as _, Result, bail, ensure};
+use crate::system::{Identity, System, import};
+use anyhow::{Context as _, Result, ensure};
 use serde_json::{Value, json};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use tests::guest::migrations::MigrationStats;
@@ -37,28 +36,29 @@ const FREED_BYTES: u64 = 96 << 20;
 /// Tolerated difference between the guest's and the host's clock.
 const CLOCK_TOLERANCE_SECONDS: u64 = 2;
 
-/// Boots the Debian guest and runs the scenario named by `what`.
-pub fn run(pool: &Pool, disk: &str, what: &str, steps: &Steps) -> Result<Value> {
+/// Boots the Debian guest and runs all operations.
+pub fn run(pool: &Pool, disk: &str, steps: &Steps) -> Result<Value> {
     network::create(pool)?;
     let person = SshClient::new(pool)?;
     import(pool, "debian", disk)?;
     steps.say("a template");
-    // Only the memory hot-plug scenario needs `--memory-max`, but it costs the other scenarios nothing.
     let web = System::create(pool, &person, "web", "debian", &["--memory-max", "1GiB"])?;
     steps.say("logged in");
     agent_answers(pool)?;
     steps.say("its agent answers");
-    let mut details = match what {
-        "changed" => changed(&web)?,
-        "suspended" => suspended(&web)?,
-        "moved" => moved(&web)?,
-        "reverted" => reverted(&web)?,
-        "cloned" => cloned(&web, &person)?,
-        _ => bail!("nobody knows how a system is {what}"),
+    let mut details = json!({"login_seconds": web.login_seconds});
+    let mut record = |name: &'static str, result: Result<Value>| {
+        details[name] = result.context(name)?;
+        steps.say(name);
+        anyhow::Ok(())
     };
-    steps.say(what);
-    web.stop()?;
-    details["login_seconds"] = web.login_seconds.into();
+    record("changed", changed(&web))?;
+    record("suspended", suspended(&web))?;
+    record("moved", moved(&web))?;
+    let origin = web.identity()?;
+    snapshot_and_stop(&web)?;
+    record("cloned", cloned(pool, &person, &origin))?;
+    record("reverted", reverted(&web))?;
     Ok(details)
 }
 
@@ -162,30 +162,29 @@ fn frozen_snapshot(pool: &Pool, name: &str) -> Result<()> {
     Ok(())
 }
 
-fn reverted(web: &System<'_>) -> Result<Value> {
-    let pool = web.pool;
+fn snapshot_and_stop(web: &System<'_>) -> Result<()> {
     // Write a file without syncing it, so that it reaches the snapshot only if the guest agent freezes the file
     // systems.
     web.run("echo early > note")?;
-    frozen_snapshot(pool, "early")?;
+    frozen_snapshot(web.pool, "early")?;
     web.run("echo late > note; sync")?;
-    web.stop()?;
+    web.stop()
+}
+
+fn reverted(web: &System<'_>) -> Result<Value> {
+    let pool = web.pool;
     pool.json(&["vm", "revert", "web@early"])?;
     pool.start_vm("web", None)?;
     web.wait()?;
     let note = web.run("cat note")?;
     ensure!(note == "early", "after the revert the file is {note:?}");
+    web.stop()?;
     Ok(json!({}))
 }
 
-fn cloned<'a>(web: &System<'a>, person: &'a SshClient<'a>) -> Result<Value> {
-    let origin = web.identity()?;
-    web.run("echo early > note")?;
-    frozen_snapshot(web.pool, "early")?;
-    web.run("echo late > note; sync")?;
-    web.stop()?;
-    let twin = System::clone_of(web.pool, person, "web@early", "twin")?;
-    twin.identity()?.differs(&origin)?;
+fn cloned<'a>(pool: &'a Pool, person: &'a SshClient<'a>, origin: &Identity) -> Result<Value> {
+    let twin = System::clone_of(pool, person, "web@early", "twin")?;
+    twin.identity()?.differs(origin)?;
     let note = twin.run("cat note")?;
     ensure!(note == "early", "in the clone of the snapshot the file is {note:?}");
     twin.stop()?;

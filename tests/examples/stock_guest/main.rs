@@ -6,7 +6,7 @@
 //!  small DISK MOVES    two busybox guests: networks, VLAN, disk resize, a TCP stream, migrations, host failures
 //!  debian DISK MOVES   one systemd guest: console login, migrations
 //!  life IMAGE IMAGE    Debian cloud images on ext4 and XFS: templates, SSH logins, a migration, a clone
-//!  booted IMAGE WHAT   the ext4 image after its first boot: changed, suspended, moved, reverted, or cloned
+//!  booted IMAGE        the ext4 image after its first boot: hot-plug, suspend, migrations, a clone, a revert
 //! ```
 
 #![expect(clippy::print_stdout, reason = "a program that talks to a person")]
@@ -49,11 +49,11 @@ impl Steps {
 }
 
 fn main() -> Result<()> {
+    const USAGE: &str = "small|debian DISK MOVES, life IMAGE IMAGE, or booted IMAGE";
     let arguments: Vec<String> = std::env::args().skip(1).collect();
-    let [kind, disk, last] = arguments.as_slice() else {
-        bail!("small|debian DISK MOVES, life IMAGE IMAGE, or booted IMAGE WHAT")
-    };
-    let moves = || last.parse().context("the number of moves");
+    let [kind, disk, rest @ ..] = arguments.as_slice() else { bail!(USAGE) };
+    let last = || rest.first().context(USAGE);
+    let moves = || last()?.parse().context("the number of moves");
     let steps = Steps(Instant::now());
     // The `life` and `booted` scenarios use only two hosts, because a third daemon would compete for the only CPU.
     let hosts = if matches!(kind.as_str(), "life" | "booted") { 2 } else { 3 };
@@ -62,8 +62,8 @@ fn main() -> Result<()> {
     let details = match kind.as_str() {
         "small" => small(&pool, disk, moves()?, &steps),
         "debian" => debian(&pool, disk, moves()?, &steps),
-        "life" => life::run(&pool, disk, last, &steps),
-        "booted" => booted::run(&pool, disk, last, &steps),
+        "life" => life::run(&pool, disk, last()?, &steps),
+        "booted" => booted::run(&pool, disk, &steps),
         _ => bail!("there is no guest `{kind}`"),
     };
     let details = details.inspect_err(|_| pool.print_logs())?;

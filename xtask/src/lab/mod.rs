@@ -20,6 +20,7 @@
 //! bug in poold.
 
 mod booted;
+mod clock;
 mod cloud;
 mod debian;
 mod disk;
@@ -32,6 +33,8 @@ mod qemu;
 mod results;
 mod scenarios;
 mod small;
+
+pub use scenarios::Group;
 
 use crate::build::Profile;
 use crate::{build, machine};
@@ -88,7 +91,7 @@ pub fn cloud_image_with_grub() -> Result<PathBuf> {
 /// Prints the name, group and description of each lab scenario.
 pub fn list() {
     for scenario in &SCENARIOS {
-        let when = match (QUICK.contains(&scenario.name), scenario.usual) {
+        let when = match (QUICK.contains(&scenario.name), scenario.group.is_some()) {
             (true, _) => "quick",
             (_, true) => "long",
             _ => "by name",
@@ -108,9 +111,15 @@ pub fn quick() -> Result<()> {
 pub fn run<S: AsRef<str>>(names: &[S], profile: Profile) -> Result<()> {
     let mut chosen = named(names)?;
     if chosen.is_empty() {
-        chosen.extend(SCENARIOS.iter().filter(|scenario| scenario.usual));
+        chosen.extend(SCENARIOS.iter().filter(|scenario| scenario.group.is_some()));
     }
     execute(&chosen, &RunOptions { profile, ..RunOptions::default() })
+}
+
+/// Runs the scenarios of a long step with optimised programs.
+pub fn run_group(group: Group) -> Result<()> {
+    let members = SCENARIOS.iter().filter(|it| it.group == Some(group));
+    run(&Vec::from_iter(members.map(|it| it.name)), Profile::Release)
 }
 
 /// Runs one lab scenario with optimised programs and shows its console output.

@@ -15,6 +15,6 @@ pub const TEST: &str = "cpu::recorded::emulated";
 pub fn run() -> Result<()> {
     machine::prepare_lab()?;
     let (kernel, qemu) = (Kernel::fetch()?, newer_qemu()?);
-    let mut test = build::cargo(&["test", "-p", "vmm", "--lib", TEST, "--", "--ignored", "--nocapture"]);
+    let mut test = build::cargo(&["test", "--workspace", "--lib", TEST, "--", "--ignored", "--nocapture"]);
     build::run(test.env("PROCESSORS_KERNEL", kernel.image).env("PROCESSORS_QEMU", qemu))
 }

@@ -6,7 +6,8 @@
 //! Invariants: the lab machine never outlives the process that started it, and the time between two reports is limited
 //! to the scenario's timeout plus a margin.
 
-use super::scenarios::Scenario;
+use super::clock;
+use super::scenarios::{Need, Scenario};
 use crate::build;
 use ::tests::Running;
 use anyhow::{Context, Result};
@@ -31,6 +32,9 @@ const PROCESSORS: &str = "1";
 /// emulation occasionally loses an interrupt; after a lost timer interrupt, the machine stalls until another one
 /// arrives.
 const KICK: &[u8] = b"\x11";
+
+/// Kernel command line. With random addresses, qemu 7.2 translates a program again for each of its processes.
+const CMDLINE: &str = "console=ttyS0 quiet panic=-1 mitigations=off norandmaps";
 
 /// Memory size of the lab machine.
 const MEMORY_MIB: u32 = 4096;
@@ -110,10 +114,11 @@ impl LabMachine<'_> {
         let mut running = Running(child);
         let mut keyboard = running.stdin.take().context("qemu has no stdin")?;
         fcntl(&keyboard, FcntlArg::F_SETFL(OFlag::O_NONBLOCK)).context("make qemu's stdin non-blocking")?;
+        let slowdown = if has_slow_clock(scenarios) { clock::SLOWDOWN } else { 1 };
         let mut seen = 0;
         let mut left = scenarios.iter();
         let mut now = None;
-        let mut deadline = self.bound.after(OVERHEAD);
+        let mut deadline = self.bound.after(OVERHEAD * slowdown);
         loop {
             let ended = running.try_wait().context("wait for qemu")?;
             if self.console == Console::Shown {
@@ -126,7 +131,7 @@ impl LabMachine<'_> {
                 })?;
                 report(&value);
                 now = left.next();
-                let bound = now.map_or(0, |scenario| scenario.seconds);
+                let bound = now.map_or(0, |scenario| scenario.seconds * slowdown);
                 deadline = self.bound.after(Duration::from_secs(bound.into()) + OVERHEAD);
             }
             seen = lines.len();
@@ -146,9 +151,11 @@ impl LabMachine<'_> {
 
     fn command(&self, scenarios: &[&'static Scenario], reports: &Path, console: File) -> Result<Command> {
         let entries: Vec<_> = scenarios.iter().map(|s| format!("{}:{}", s.name, s.seconds)).collect();
-        let cmdline =
-            format!("console=ttyS0 quiet panic=-1 mitigations=off lab.scenarios={}", entries.join(","));
+        let cmdline = format!("{CMDLINE} lab.scenarios={}", entries.join(","));
         let mut command = Command::new("qemu-system-x86_64");
+        if has_slow_clock(scenarios) {
+            clock::slow_down(&mut command, self.dir)?;
+        }
         command.args(["-accel", "tcg", "-cpu", CPU, "-smp", PROCESSORS, "-m"]).arg(MEMORY_MIB.to_string());
         command.args(["-nodefaults", "-no-user-config", "-no-reboot", "-display", "none"]);
         // Log the CPU state when a triple fault causes a reset.
@@ -168,6 +175,10 @@ impl LabMachine<'_> {
         build::end_with_us(&mut command);
         Ok(command)
     }
+}
+
+fn has_slow_clock(scenarios: &[&Scenario]) -> bool {
+    scenarios.iter().any(|it| it.needs(Need::SlowClock))
 }
 
 /// Returns the lines of a file, omitting a last line that has no line feed yet.

@@ -33,6 +33,20 @@ pub enum Need {
     Crun,
     /// The modules and programs of private networks.
     Overlay,
+    /// The slow clock, with which the emulated CPU meets the timeouts of a pool.
+    SlowClock,
+}
+
+/// Scenarios that share a lab machine in one step of `cargo xtask test --long`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Group {
+    Machine,
+    Boots,
+    Pool,
+    Hosts,
+    Containers,
+    Templates,
+    Debian,
 }
 
 /// A test or benchmark that runs inside the lab machine.
@@ -40,10 +54,10 @@ pub enum Need {
 pub struct Scenario {
     pub name: &'static str,
     pub about: &'static str,
-    /// Timeout of the scenario in seconds, chosen for a busy host.
+    /// Timeout of the scenario in seconds of the lab machine, chosen for a busy host.
     pub seconds: u32,
-    /// Whether the scenario runs by default, when none is named.
-    pub usual: bool,
+    /// The long step that runs the scenario. Without one, it runs only by name.
+    pub group: Option<Group>,
     pub needs: &'static [Need],
     /// Shell script of the scenario. Its exit code is the result, and it may write details as JSON to `$LAB_DETAILS`.
     pub script: &'static str,
@@ -58,7 +72,7 @@ impl Scenario {
 
 /// Default field values for the lab's scenario definitions.
 const SCENARIO: Scenario =
-    Scenario { name: "", about: "", seconds: 300, usual: true, needs: &[], script: "" };
+    Scenario { name: "", about: "", seconds: 300, group: Some(Group::Machine), needs: &[], script: "" };
 
 /// Scenarios that `cargo xtask lab --quick` runs, as does `cargo xtask test --full` before its chaos campaign. They cover what
 /// a host whose KVM interprets guest code cannot test. The VMM's own tests are not included, because they also run
@@ -84,7 +98,7 @@ const SMALL_KERNEL_NEEDS: &[Need] = &[
 ];
 
 /// All lab scenarios, in the order in which they run.
-pub static SCENARIOS: [Scenario; 34] = [
+pub static SCENARIOS: [Scenario; 30] = [
     Scenario {
         name: "machine",
         about: "the VMM's tests, with the probe guest on the lab's KVM",
@@ -121,89 +135,91 @@ pub static SCENARIOS: [Scenario; 34] = [
         name: "demo",
         about: "`cargo xtask demo`: a pool of three hosts, a live migration, a host failure",
         seconds: 420,
-        needs: &[Need::Pool],
+        group: Some(Group::Pool),
+        needs: &[Need::SlowClock, Need::Pool],
         script: "exec /lab/target/debug/xtask demo",
-        ..SCENARIO
     },
     Scenario {
         name: "host-check",
         about: "`poolctl host check` in a pool of two hosts: boots the host's kernel in a VM and migrates it",
         seconds: 900,
-        needs: &[Need::Pool],
+        group: Some(Group::Hosts),
+        needs: &[Need::SlowClock, Need::Pool],
         script: concat!(include_str!("two-hosts.sh"), include_str!("host-check.sh")),
-        ..SCENARIO
     },
     Scenario {
         name: "q35",
         about: "a q35 VM with KVM, a TPM and the CPU of a Windows guest: Linux boots, migrates and is suspended",
         seconds: 1200,
-        needs: &[Need::Pool, Need::Q35],
+        group: Some(Group::Hosts),
+        needs: &[Need::SlowClock, Need::Pool, Need::Q35],
         script: concat!(include_str!("two-hosts.sh"), include_str!("q35.sh")),
-        ..SCENARIO
     },
     Scenario {
         name: "debian",
         about: "a stock Debian boots the kernel on its disk: login, power button, clean shutdown",
         seconds: 600,
+        group: Some(Group::Boots),
         needs: &[Need::Debian],
         script: "/lab/bin/vmm-lab debian && test -s $LAB_DETAILS",
-        ..SCENARIO
     },
     Scenario {
         name: "pool",
         about: "two guests on three hosts: networks, VLAN, resize, 4 migrations under load, host failures, reboot, power button",
         seconds: 1500,
-        needs: &[Need::Pool, Need::Small],
+        group: Some(Group::Pool),
+        needs: &[Need::SlowClock, Need::Pool, Need::Small],
         script: "/lab/target/debug/tests-stock_guest small /dev/lab/small 4 && test -s $LAB_DETAILS",
-        ..SCENARIO
     },
     Scenario {
         name: "containers",
         about: "nginx migrates with an open exec; PostgreSQL migrates and loses its host under a writing client",
         seconds: 3000,
+        group: Some(Group::Containers),
         needs: &[
+            Need::SlowClock,
             Need::Pool,
             Need::GuestFiles,
             Need::Built("nginx", "image.tar"),
             Need::Built("postgres", "image.tar"),
         ],
         script: "exec /lab/target/debug/xtask containers applications",
-        ..SCENARIO
     },
     Scenario {
         name: "podman",
         about: "a whole-system container with systemd runs Podman, and migrates",
         seconds: 3000,
+        group: Some(Group::Containers),
         needs: &[
+            Need::SlowClock,
             Need::Pool,
             Need::GuestFiles,
             Need::Built("systemd", "root.tar.gz"),
             Need::Built("busybox", "image.tar"),
         ],
         script: "exec /lab/target/debug/xtask containers system",
-        ..SCENARIO
     },
     Scenario {
         name: "networks",
         about: "an encrypted private network with the built-in engine: forwards, firewall, migration, drain and suspend",
         seconds: 900,
-        needs: &[Need::Pool, Need::Tests, Need::Overlay],
+        group: Some(Group::Hosts),
+        needs: &[Need::SlowClock, Need::Pool, Need::Tests, Need::Overlay],
         script: "exec /lab/bin/test-runner /lab/target/debug/deps/tests-with_vms --nocapture --test-threads 1 private::streams",
-        ..SCENARIO
     },
     Scenario {
         name: "tunnels",
         about: "WireGuard between hosts: IPv6, a new key, a failed link and a removed host",
         seconds: 900,
-        needs: &[Need::Pool, Need::Tests, Need::Overlay],
+        group: Some(Group::Hosts),
+        needs: &[Need::SlowClock, Need::Pool, Need::Tests, Need::Overlay],
         script: "exec /lab/bin/test-runner /lab/target/debug/deps/tests-with_vms --nocapture --test-threads 1 --include-ignored private::tunnels",
-        ..SCENARIO
     },
     Scenario {
         name: "network-bench",
         about: "`cargo xtask bench network` with the built-in engine and WireGuard",
         seconds: 2400,
-        usual: false,
+        group: None,
         needs: &[
             Need::Pool,
             Need::Overlay,
@@ -218,86 +234,55 @@ pub static SCENARIOS: [Scenario; 34] = [
         name: "pool-long",
         about: "the same with 50 migrations",
         seconds: 3000,
-        usual: false,
-        needs: &[Need::Pool, Need::Small],
+        group: None,
+        needs: &[Need::SlowClock, Need::Pool, Need::Small],
         script: "/lab/target/debug/tests-stock_guest small /dev/lab/small 50 && test -s $LAB_DETAILS",
     },
     Scenario {
         name: "pool-debian",
         about: "a stock Debian in a pool of three hosts: login, live migration under load, reboot, power button",
         seconds: 3600,
-        usual: false,
-        needs: &[Need::Pool, Need::Debian],
+        group: None,
+        needs: &[Need::SlowClock, Need::Pool, Need::Debian],
         script: "/lab/target/debug/tests-stock_guest debian /dev/lab/debian 1 && test -s $LAB_DETAILS",
     },
     Scenario {
         name: "demo-debian",
         about: "`cargo xtask demo --debian`: cloud image, template, VM, SSH login, live migration",
         seconds: 3600,
-        usual: false,
-        needs: &[Need::Pool, Need::Cloud],
+        group: None,
+        needs: &[Need::SlowClock, Need::Pool, Need::Cloud],
         script: "exec /lab/target/debug/xtask demo --debian",
     },
     Scenario {
         name: "life",
         about: "Debian cloud images on ext4 and XFS: template to SSH login, migration during the session, a clone with new keys",
         seconds: 7200,
-        needs: &[Need::Pool, Need::Cloud, Need::CloudOnXfs],
+        group: Some(Group::Templates),
+        needs: &[Need::SlowClock, Need::Pool, Need::Cloud, Need::CloudOnXfs],
         script: "/lab/target/debug/tests-stock_guest life /dev/lab/cloud /dev/lab/cloud-xfs && test -s $LAB_DETAILS",
-        ..SCENARIO
     },
     Scenario {
         name: "first-boot",
-        about: "first boot of a cloud image with cloud-init, without a pool; produces the disk for the next five scenarios",
+        about: "first boot of a cloud image with cloud-init, without a pool; produces the disk for `booted`",
         seconds: 1800,
-        usual: false,
-        needs: &[Need::Cloud],
+        group: None,
+        needs: &[Need::SlowClock, Need::Cloud],
         script: "/lab/bin/vmm-lab first-boot && test -s $LAB_DETAILS",
     },
     Scenario {
-        name: "changed",
-        about: "Debian with cloud-init and the guest agent: hot-plug and hot-unplug of a disk, a NIC and memory",
+        name: "booted",
+        about: "Debian with cloud-init and the guest agent: hot-plug, suspend, migrations, and a snapshot's clone and revert",
         seconds: 3600,
-        needs: &[Need::Pool, Need::Cloud, Need::Booted],
-        script: "/lab/target/debug/tests-stock_guest booted /dev/lab/booted changed && test -s $LAB_DETAILS",
-        ..SCENARIO
-    },
-    Scenario {
-        name: "suspended",
-        about: "the same system is suspended, and resumes on another host with its processes and the correct time",
-        seconds: 3600,
-        needs: &[Need::Pool, Need::Cloud, Need::Booted],
-        script: "/lab/target/debug/tests-stock_guest booted /dev/lab/booted suspended && test -s $LAB_DETAILS",
-        ..SCENARIO
-    },
-    Scenario {
-        name: "moved",
-        about: "the same system migrates to another host and back during a login session, and its agent still responds",
-        seconds: 3600,
-        needs: &[Need::Pool, Need::Cloud, Need::Booted],
-        script: "/lab/target/debug/tests-stock_guest booted /dev/lab/booted moved && test -s $LAB_DETAILS",
-        ..SCENARIO
-    },
-    Scenario {
-        name: "reverted",
-        about: "the same system reverts to a file-system consistent snapshot",
-        seconds: 3600,
-        needs: &[Need::Pool, Need::Cloud, Need::Booted],
-        script: "/lab/target/debug/tests-stock_guest booted /dev/lab/booted reverted && test -s $LAB_DETAILS",
-        ..SCENARIO
-    },
-    Scenario {
-        name: "cloned",
-        about: "a clone of such a snapshot boots as an independent system",
-        seconds: 3600,
-        needs: &[Need::Pool, Need::Cloud, Need::Booted],
-        script: "/lab/target/debug/tests-stock_guest booted /dev/lab/booted cloned && test -s $LAB_DETAILS",
-        ..SCENARIO
+        group: Some(Group::Debian),
+        needs: &[Need::SlowClock, Need::Pool, Need::Cloud, Need::Booted],
+        script: "/lab/target/debug/tests-stock_guest booted /dev/lab/booted && test -s $LAB_DETAILS",
     },
     Scenario {
         name: "boots",
         about: "24 boots of the Debian kernel, each with different timing",
         seconds: 900,
+        group: Some(Group::Boots),
         script: "/lab/bin/vmm-lab boots 24 && test -s $LAB_DETAILS",
         ..SCENARIO
     },
@@ -305,6 +290,7 @@ pub static SCENARIOS: [Scenario; 34] = [
         name: "hops-long",
         about: "50 consecutive live migrations",
         seconds: 900,
+        group: Some(Group::Boots),
         script: "/lab/bin/vmm-lab hops 50 && test -s $LAB_DETAILS",
         ..SCENARIO
     },
@@ -320,7 +306,7 @@ pub static SCENARIOS: [Scenario; 34] = [
         name: "tests",
         about: "all tests that need KVM, run sequentially; takes two hours or more",
         seconds: 14_400,
-        usual: false,
+        group: None,
         needs: &[Need::Pool, Need::Process, Need::Tests],
         script: "exec sh /lab/tests.sh",
     },
@@ -328,15 +314,15 @@ pub static SCENARIOS: [Scenario; 34] = [
         name: "reboot",
         about: "systemd as PID 1: a guest survives a daemon restart, and shuts down cleanly when its host reboots",
         seconds: 3600,
-        usual: false,
-        needs: &[Need::Pool, Need::Debian, Need::Small],
+        group: None,
+        needs: &[Need::SlowClock, Need::Pool, Need::Debian, Need::Small],
         script: include_str!("reboot.sh"),
     },
     Scenario {
         name: "bench",
         about: "boot times compared with qemu's microvm; part of `cargo xtask bench vmm`",
         seconds: 1200,
-        usual: false,
+        group: None,
         needs: &[Need::Debian, Need::Qemu],
         script: "/lab/bin/vmm-lab bench && test -s $LAB_DETAILS",
     },
@@ -344,7 +330,7 @@ pub static SCENARIOS: [Scenario; 34] = [
         name: "density",
         about: "memory, start and copy of a container; part of `cargo xtask bench containers`",
         seconds: 3000,
-        usual: false,
+        group: None,
         needs: SMALL_KERNEL_NEEDS.split_at(1).1,
         script: "exec /lab/target/debug/xtask bench containers",
     },
@@ -352,7 +338,7 @@ pub static SCENARIOS: [Scenario; 34] = [
         name: "small-kernel",
         about: "the same, and a container's memory with a small kernel",
         seconds: 3000,
-        usual: false,
+        group: None,
         needs: SMALL_KERNEL_NEEDS,
         script: "exec /lab/target/debug/xtask bench containers --small-kernel",
     },
@@ -360,7 +346,7 @@ pub static SCENARIOS: [Scenario; 34] = [
         name: "plug",
         about: "disk hot-plug latency in Linux, compared with qemu's q35; part of `cargo xtask bench life --changes`",
         seconds: 600,
-        usual: false,
+        group: None,
         needs: &[Need::Qemu],
         script: "/lab/bin/vmm-lab plug && test -s $LAB_DETAILS",
     },

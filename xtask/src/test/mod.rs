@@ -19,6 +19,7 @@ pub use runner::STEP_COMMAND;
 
 use crate::build::{self, Profile, cargo, prebuilt};
 use crate::install::install;
+use crate::lab::Group;
 use crate::machine::{DISK_TOOLS, GRUB_TOOLS, IMAGE_TOOLS, NETWORK_TOOLS};
 use crate::{lab, machine, package, released, tidy, web};
 use ::tests::binaries::workspace_dir;
@@ -110,6 +111,12 @@ const PROGRAMS: &[&str] = &["build"];
 /// The steps that build all test executables.
 const TESTS: &[&str] = &["build", "build-tests"];
 
+const RELEASE: &str = "long-build";
+
+const fn lab_step(name: &'static str, about: &'static str, run: fn() -> Result<()>) -> Step {
+    Step::new(name, about, run).needs(&["build", RELEASE]).background().long()
+}
+
 /// All build, lint and test steps of a test run, in the order in which they start.
 static STEPS: &[Step] = &[
     Step::new("format", "cargo fmt", || build::run(&mut cargo(&["fmt", "--all", "--check"]))),
@@ -186,6 +193,20 @@ static STEPS: &[Step] = &[
         .needs(PROGRAMS)
         .tools(&["virtualenv minio rclone ntfy grpcurl"])
         .long(),
+    Step::new(RELEASE, "builds the programs of a release", || build::programs(Profile::Release).map(drop))
+        .long(),
+    // The lab machine uses one CPU, so the steps that follow run beside it.
+    lab_step("long-lab", "the VMM and the VM process with Linux", || lab::run_group(Group::Machine)),
+    lab_step("long-lab-boots", "repeated boots and migrations of Linux", || lab::run_group(Group::Boots)),
+    lab_step("long-lab-pool", "the demo, and two Linux guests on three hosts", || {
+        lab::run_group(Group::Pool)
+    }),
+    lab_step("long-lab-hosts", "the host check, q35 with KVM, and WireGuard", || {
+        lab::run_group(Group::Hosts)
+    }),
+    lab_step("long-lab-containers", "nginx, PostgreSQL and Podman", || lab::run_group(Group::Containers)),
+    lab_step("long-lab-templates", "cloud images as templates", || lab::run_group(Group::Templates)),
+    lab_step("long-lab-debian", "operations on a running Debian", || lab::run_group(Group::Debian)),
     Step::new("long-cargo-install", "a migration with the programs of `cargo install --git`", || {
         suites::check_filters(&[CARGO_INSTALL])?;
         suites::end_to_end(&END_TO_END, &["--ignored", CARGO_INSTALL])
@@ -207,10 +228,12 @@ static STEPS: &[Step] = &[
     .needs(TESTS)
     .tools(END_TO_END_TOOLS)
     .long(),
-    Step::new("long-footprint", "the memory of the release programs", long_footprint)
-        .needs(PROGRAMS)
-        .only_with_kvm()
-        .long(),
+    Step::new("long-footprint", "the memory of the release programs", || {
+        suites::end_to_end(&END_TO_END, &["--ignored", FOOTPRINT])
+    })
+    .needs(&["build", RELEASE])
+    .only_with_kvm()
+    .long(),
     Step::new("long-released", "compatibility with the programs of all releases", || {
         released::run_older(&programs())
     })
@@ -227,7 +250,7 @@ static STEPS: &[Step] = &[
         .needs(PROGRAMS)
         .tools(&[NETWORK_TOOLS, "virtualenv curl jq"])
         .long(),
-    Step::new("long-processors", "Linux on recorded CPU models", lab::processors::run).long(),
+    Step::new("long-processors", "Linux on recorded CPU models", lab::processors::run).needs(TESTS).long(),
     Step::new("long-q35", "Debian and memtest86+ on q35", || long_q35(&[SYSTEMS, "--skip", INSTALLER]))
         .needs(PROGRAMS)
         .long(),
@@ -281,9 +304,9 @@ static STEPS: &[Step] = &[
         ["guest", "busybox"].into_iter().try_for_each(machine::prepare_recipe)?;
         chaos(&["--soak", "--minutes", "25"])
     })
+    .exclusive()
     .needs(PROGRAMS)
     .long(),
-    Step::new("long-lab", "all usual lab scenarios", || lab::run::<&str>(&[], Profile::Release)).long(),
 ];
 
 fn has_kvm() -> bool {
@@ -361,11 +384,6 @@ fn long_end_to_end() -> Result<()> {
     machine::prepare_recipe("guest")?;
     let skipped = [SYSTEMS, FOOTPRINT, PRIVATE, WARM_IMPORTS, CARGO_INSTALL].map(|filter| ["--skip", filter]);
     suites::end_to_end(&END_TO_END, &[&["--ignored"], skipped.as_flattened()].concat())
-}
-
-fn long_footprint() -> Result<()> {
-    build::programs(Profile::Release)?;
-    suites::end_to_end(&END_TO_END, &["--ignored", FOOTPRINT])
 }
 
 fn long_released_vms() -> Result<()> {

@@ -12,7 +12,7 @@ const SLOWEST_TESTS: usize = 15;
 /// Prints each test step with its last recorded result and its description.
 pub fn list(steps: &[&Step], records: &Records) {
     for step in steps {
-        println!("{:<17} {:<7} {}", step.name, records.get(step.name).map_or("-", verdict), step.about);
+        println!("{:<23} {:<7} {}", step.name, records.get(step.name).map_or("-", verdict), step.about);
     }
 }
 
@@ -37,7 +37,7 @@ pub fn summary(steps: &[&Step], run: &Run, records: &Records, has_kvm: bool) {
     }
     print_skips(run);
     println!("── results for commit {}", records.commit());
-    println!("{:<17} {:<7} {:>9} {:>9} {:>8}", "step", "result", "wall", "CPU", "skipped");
+    println!("{:<23} {:<7} {:>9} {:>9} {:>8}", "step", "result", "wall", "CPU", "skipped");
     for step in steps {
         let now = run.outcomes.iter().find(|(name, _)| *name == step.name).map(|(_, outcome)| *outcome);
         match (now, records.get(step.name)) {
@@ -45,8 +45,8 @@ pub fn summary(steps: &[&Step], run: &Run, records: &Records, has_kvm: bool) {
                 row(step.name, outcome, if step.is_background { "  background" } else { "" })
             }
             (None, Some(outcome)) => row(step.name, outcome, "  earlier run"),
-            (None, None) if step.needs_kvm && !has_kvm => println!("{:<17} skipped: no KVM", step.name),
-            (None, None) => println!("{:<17} not run", step.name),
+            (None, None) if step.needs_kvm && !has_kvm => println!("{:<23} skipped: no KVM", step.name),
+            (None, None) => println!("{:<23} not run", step.name),
         }
     }
     let cpu_seconds = run.outcomes.iter().fold(0.0, |sum, (_, outcome)| sum + outcome.cpu_seconds);
@@ -77,7 +77,7 @@ fn print_skips(run: &Run) {
 fn row(name: &str, outcome: Outcome, note: &str) {
     let Outcome { wall_seconds, cpu_seconds, skipped, .. } = outcome;
     println!(
-        "{name:<17} {:<7} {wall_seconds:>7.1} s {cpu_seconds:>7.1} s {skipped:>8}{note}",
+        "{name:<23} {:<7} {wall_seconds:>7.1} s {cpu_seconds:>7.1} s {skipped:>8}{note}",
         verdict(outcome)
     );
 }

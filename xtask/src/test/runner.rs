@@ -161,7 +161,7 @@ impl<'a> Runner<'a> {
             self.start_background(step)?;
         }
         let next = waiting.pop_front_if(|step| !self.is_foreground_busy && !self.is_blocked(step));
-        if let Some(background) = &self.background {
+        if let Some(background) = self.background.as_ref().filter(|it| it.step.tier != Tier::Long) {
             let is_alone = !self.is_foreground_busy && next.is_none();
             background.set_session_nice(if is_alone { NICE_NORMAL } else { NICE_IDLE });
         }
@@ -187,8 +187,9 @@ impl<'a> Runner<'a> {
         }
         let mut command = (self.command)(step);
         command.stdin(Stdio::piped()).stdout(log.try_clone()?).stderr(log);
-        // SAFETY: between fork and exec, `enter_idle_session` only makes two system calls and does not allocate.
-        unsafe { command.pre_exec(enter_idle_session) };
+        let policy = if step.tier == Tier::Long { libc::SCHED_OTHER } else { libc::SCHED_IDLE };
+        // SAFETY: between fork and exec, `enter_session` only makes two system calls and does not allocate.
+        unsafe { command.pre_exec(move || enter_session(policy)) };
         let (pid, stdin) = self.spawn(step, &mut command)?;
         self.background = Some(Background { step, pid, _stdin: stdin });
         Ok(())
@@ -219,12 +220,12 @@ impl<'a> Runner<'a> {
     }
 }
 
-/// Gives the calling process its own session and the idle scheduling policy, which its children inherit.
-fn enter_idle_session() -> io::Result<()> {
+/// Gives the calling process its own session and a scheduling policy, which its children inherit.
+fn enter_session(policy: libc::c_int) -> io::Result<()> {
     setsid()?;
     let parameters = libc::sched_param { sched_priority: 0 };
     // SAFETY: `parameters` is a valid `sched_param` that outlives the call.
-    nix::Error::result(unsafe { libc::sched_setscheduler(0, libc::SCHED_IDLE, &raw const parameters) })?;
+    nix::Error::result(unsafe { libc::sched_setscheduler(0, policy, &raw const parameters) })?;
     Ok(())
 }
 
@@ -298,6 +299,16 @@ mod tests {
     fn the_run_continues_after_a_long_step_has_failed() {
         static STEPS: [Step; 2] = [script("a", "exit 1").long(), script("b", "true").long()];
         assert_eq!(results(&STEPS), "a! b");
+    }
+
+    #[test]
+    fn a_long_step_runs_in_the_background_without_idle_priority() {
+        static STEPS: [Step; 3] = [
+            script("a", "chrt -p $$ | grep IDLE").background(),
+            script("b", "until [ -e c ]; do sleep 0.01; done; chrt -p $$ | grep OTHER").background().long(),
+            script("c", "touch c").long(),
+        ];
+        assert_eq!(results(&STEPS), "a b c");
     }
 
     #[test]

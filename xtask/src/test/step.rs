@@ -28,8 +28,8 @@ pub struct Step {
     pub tools: &'static [&'static str],
     /// Whether a run with this step is refused without root.
     pub needs_root: bool,
-    /// Whether this test step runs in the background, at idle priority, while later steps run. Such a step must have no
-    /// real-time deadline.
+    /// Whether this test step runs in the background while later steps run. A long step then gets its fair share of the
+    /// CPUs. Any other has idle priority, and must have no real-time deadline.
     pub is_background: bool,
     /// Whether this test step starts only after all test steps running in the background have ended.
     pub is_exclusive: bool,
@@ -71,7 +71,7 @@ impl Step {
     }
 
     pub const fn long(self) -> Self {
-        Self { tier: Tier::Long, ..self.exclusive().only_as_root() }
+        Self { tier: Tier::Long, ..self.only_as_root() }
     }
 
     pub const fn background(self) -> Self {
