@@ -107,10 +107,12 @@ impl Writer {
         let stop = Arc::new(AtomicBool::new(false));
         let stopped = stop.clone();
         let thread = std::thread::spawn(move || {
-            let begun = Instant::now();
+            let (mut since, mut run_time) = (Instant::now(), Duration::ZERO);
             let mut written = 0_usize;
             while !stopped.load(Ordering::Relaxed) {
-                let due = begun.elapsed().as_micros() as usize * pages_per_ms / 1000;
+                let (now, throttled) = (Instant::now(), u32::from(guest.throttled.load(Ordering::Relaxed)));
+                run_time += (now - std::mem::replace(&mut since, now)) * (100 - throttled) / 100;
+                let due = run_time.as_micros() as usize * pages_per_ms / 1000;
                 {
                     let running = guest.running.lock().unwrap();
                     while *running && written < due {
