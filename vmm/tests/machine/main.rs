@@ -189,9 +189,9 @@ fn a_hop_does_no_access_to_a_device_twice() {
     rig.wait_beats(1);
     rig.machine.pause().unwrap();
     let text = rig.text();
-    let (_, beats) = text.split_once("verified=0 errors=0\r\n").expect("it has booted");
+    let (_, beats) = text.split_once("verified=0 errors=0 id=").expect("it has booted");
     // Check only the first 30 heartbeat lines, because the last line of console output may be incomplete.
-    let beats: Vec<_> = beats.lines().take(30).collect();
+    let beats: Vec<_> = beats.lines().skip(1).take(30).collect();
     for (number, line) in (1..).zip(&beats) {
         let start = format!("PROBE beat={number} pass=");
         assert!(line.starts_with(&start) && line.ends_with(" acked=0 errors=0"), "{line} is not {start}…");
