@@ -288,6 +288,7 @@ static STEPS: &[Step] = &[
     Step::new("long-chaos-gray", "a campaign of gray faults with default timing", || {
         chaos(&["--gray", "--vms", "3", "--minutes", "10"])
     })
+    .exclusive()
     .needs(PROGRAMS)
     .long(),
     Step::new("long-chaos-redundant", "a campaign against links, zones and daemons", || {
