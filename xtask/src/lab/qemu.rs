@@ -33,8 +33,8 @@ const PROCESSORS: &str = "1";
 /// arrives.
 const KICK: &[u8] = b"\x11";
 
-/// Kernel command line. With random addresses, qemu 7.2 translates a program again for each of its processes.
-const CMDLINE: &str = "console=ttyS0 quiet panic=-1 mitigations=off norandmaps";
+/// Kernel command line of the lab machine.
+const CMDLINE: &str = "console=ttyS0 quiet panic=-1 mitigations=off";
 
 /// Memory size of the lab machine.
 const MEMORY_MIB: u32 = 4096;
@@ -151,10 +151,12 @@ impl LabMachine<'_> {
 
     fn command(&self, scenarios: &[&'static Scenario], reports: &Path, console: File) -> Result<Command> {
         let entries: Vec<_> = scenarios.iter().map(|s| format!("{}:{}", s.name, s.seconds)).collect();
-        let cmdline = format!("{CMDLINE} lab.scenarios={}", entries.join(","));
+        let mut cmdline = format!("{CMDLINE} lab.scenarios={}", entries.join(","));
         let mut command = Command::new("qemu-system-x86_64");
         if has_slow_clock(scenarios) {
             clock::slow_down(&mut command, self.dir)?;
+            // With random addresses, qemu 7.2 translates `poolctl` again for each of its processes.
+            cmdline += " norandmaps";
         }
         command.args(["-accel", "tcg", "-cpu", CPU, "-smp", PROCESSORS, "-m"]).arg(MEMORY_MIB.to_string());
         command.args(["-nodefaults", "-no-user-config", "-no-reboot", "-display", "none"]);
