@@ -102,6 +102,7 @@ pub static SCENARIOS: [Scenario; 30] = [
     Scenario {
         name: "machine",
         about: "the VMM's tests, with the probe guest on the lab's KVM",
+        seconds: 600,
         script: "exec /lab/bin/test-runner /lab/target/debug/deps/vmm-machine --test-threads 2 --skip malice",
         ..SCENARIO
     },
