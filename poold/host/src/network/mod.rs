@@ -159,7 +159,8 @@ pub struct Networks {
 impl Networks {
     /// Creates the handle for the host's networks, without changing the host's network configuration.
     pub fn new(context: NodeContext, privilege: Privilege, boot_id: &str) -> Self {
-        let firewall = Firewall::new(Routing::new(&context.data_dir, Path::new("/"), boot_id));
+        let firewall =
+            Firewall::new(Routing::new(&context.data_dir, Path::new("/"), boot_id), &context.data_dir);
         let backends = Backends { firewall, overlay: Default::default(), trunks: Default::default() };
         let (backends, last_pass) = (Arc::new(Mutex::new(backends)), std::sync::Mutex::default());
         Self { shared: Arc::new(Shared { context, privilege, backends, last_pass }) }

@@ -5,20 +5,26 @@
 //! ports. Its new flows therefore get random ports for a while.
 
 use super::conntrack::{self, Tuple};
+use poold_core::identity::write_private;
 use proto::{Ipv4Subnet, nic::Forward, traffic::UDP};
 use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, SocketAddrV4};
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 /// How long an ended forward is remembered at least: the kernel's timeout for an idle UDP flow.
 const ENDED_FOR: Duration = Duration::from_secs(120);
 
+/// The file from which the next daemon learns which forwards have ended in between.
+const RECORD: &str = "udp-forwards";
+
 /// A forward with its guest's address.
 type Target = (Ipv4Addr, Forward);
 
 /// The UDP forwards of a host or a router.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct UdpFlows {
+    record: PathBuf,
     current: Vec<Target>,
     ended: Vec<(Target, Instant)>,
     /// Whether the connection table agrees with `current`. That is unknown after a daemon restart.
@@ -26,12 +32,29 @@ pub struct UdpFlows {
 }
 
 impl UdpFlows {
+    /// Starts from the forwards that an earlier daemon has recorded in `folder`.
+    pub fn load(folder: &Path) -> Self {
+        let record = folder.join(RECORD);
+        let current = serde_json::from_slice(&std::fs::read(&record).unwrap_or_default()).unwrap_or_default();
+        Self { record, current, ended: Vec::new(), is_clean: false }
+    }
+
     /// Records the forwards of the rules that are about to be loaded.
     pub fn set(&mut self, forwards: impl Iterator<Item = Target>) {
         let old = std::mem::replace(&mut self.current, forwards.filter(|it| it.1.protocol == UDP).collect());
+        let had_ended = self.ended.len();
+        self.ended.retain(|(_, since)| since.elapsed() < ENDED_FOR);
+        if old == self.current && had_ended == self.ended.len() {
+            return;
+        }
         self.is_clean &= old == self.current;
         self.ended.extend(old.into_iter().map(|target| (target, Instant::now())));
-        self.ended.retain(|(target, since)| since.elapsed() < ENDED_FOR && !self.current.contains(target));
+        self.ended.retain(|(target, _)| !self.current.contains(target));
+        let all = Vec::from_iter(self.current.iter().chain(self.ended.iter().map(|it| &it.0)));
+        // A full disk must not keep the rules from being loaded.
+        if let Err(error) = write_private(&self.record, serde_json::json!(all).to_string().as_bytes()) {
+            tracing::warn!(%error, file = %self.record.display(), "can't record the UDP forwards");
+        }
     }
 
     /// Returns the rules that must precede the source NAT of a subnet.
@@ -54,7 +77,7 @@ impl UdpFlows {
             let has_ended = |port, guest| self.ended.iter().any(|it| connects(it.0, port, guest));
             if reply.source != destination {
                 let (port, guest) = (destination.port(), reply.source);
-                !is_current(port, guest) && (is_guest(*guest.ip()) || has_ended(port, guest))
+                !is_current(port, guest) && has_ended(port, guest)
             } else if is_guest(*source.ip()) {
                 let port = reply.destination.port();
                 !is_current(port, source) && has_ended(port, source)

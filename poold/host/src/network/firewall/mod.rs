@@ -24,6 +24,7 @@ use std::{
     collections::BTreeMap,
     io,
     net::Ipv4Addr,
+    path::Path,
     time::{Duration, Instant},
 };
 
@@ -94,8 +95,8 @@ pub struct Firewall {
 
 impl Firewall {
     /// Creates the firewall handle without changing any rules.
-    pub fn new(routing: Routing) -> Self {
-        Self { routing, changes: Changes::of_ruleset(), flows: UdpFlows::default(), last: None }
+    pub fn new(routing: Routing, data_dir: &Path) -> Self {
+        Self { routing, changes: Changes::of_ruleset(), flows: UdpFlows::load(data_dir), last: None }
     }
 
     /// Installs the firewall rules, unless they are known to be in place.

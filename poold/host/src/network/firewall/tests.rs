@@ -75,12 +75,13 @@ impl Host {
         sh("ip link set lo up; ip address add 192.0.2.1/24 dev lan0; ip address add 198.51.100.1/24 dev store0
             ip route add default via 192.0.2.9");
         let dir = TempDir::new().unwrap();
-        let firewall = Firewall::new(Routing::new(dir.path(), dir.path(), "boot-1"));
+        let firewall = Firewall::new(Routing::new(dir.path(), dir.path(), "boot-1"), dir.path());
         Self { dir, firewall, wanted: wanted(&[7, 8]), own: Peer::here(), lan, storage }
     }
 
     fn restart(&mut self, boot_id: &str) {
-        self.firewall = Firewall::new(Routing::new(self.dir.path(), self.dir.path(), boot_id));
+        self.firewall =
+            Firewall::new(Routing::new(self.dir.path(), self.dir.path(), boot_id), self.dir.path());
     }
 
     /// Runs one reconciliation pass, as the daemon does.
@@ -353,10 +354,30 @@ fn a_steady_udp_flow_follows_the_changes_of_its_forward() {
             let forward = target.map(|last| (LAB, [10, 7, 0, last].into(), "udp/7".parse().unwrap()));
             host.wanted.nat.forwards = Vec::from_iter(forward);
             host.pass();
-            if let Some((_, server)) = old.filter(|_| !restarts) {
+            if let Some((_, server)) = old {
                 server.send_to(b"late answer", "192.0.2.9:7").unwrap();
             }
             assert_eq!(receiver().map(|(last, _)| *last), target, "restarts: {restarts}");
         }
+    });
+}
+
+#[test]
+fn a_daemon_restart_keeps_the_udp_flows_of_the_administrators_own_rules() {
+    in_namespace(|| {
+        let mut host = Host::new();
+        host.pass();
+        nft(
+            "table ip own { chain pre { type nat hook prerouting priority dstnat; udp dport 70 dnat to 10.7.0.2:7; }; }",
+        );
+        let bind = |peer: &Peer| peer.run(|| UdpSocket::bind("0.0.0.0:7").unwrap());
+        let (client, server) = (bind(&host.lan), bind(&guest(7, 2)));
+        [&client, &server].iter().for_each(|it| it.set_read_timeout(Some(DELIVERY)).unwrap());
+        client.send_to(b"request", "192.0.2.1:70").unwrap();
+        let (_, sender) = server.recv_from(&mut [0; 8]).unwrap();
+        host.restart("boot-1");
+        host.pass();
+        server.send_to(b"answer", sender).unwrap();
+        assert_eq!(client.recv_from(&mut [0; 8]).unwrap().1.port(), 70);
     });
 }

@@ -40,13 +40,14 @@ pub fn existing(ours: &LinkOwner) -> Vec<NetworkId> {
 impl Instance {
     pub fn new(ours: &LinkOwner, id: NetworkId) -> Self {
         let namespace = Namespace::new(ours, &id.to_string());
+        let folder = Path::new(FOLDERS).join(&namespace.name);
         Self {
             id,
             alias: ours.alias() + ROUTER_MARK,
-            folder: Path::new(FOLDERS).join(&namespace.name),
             namespace,
             ruleset: None,
-            flows: UdpFlows::default(),
+            flows: UdpFlows::load(&folder),
+            folder,
             gate: None,
         }
     }
@@ -75,6 +76,7 @@ impl Instance {
             self.destroy()?;
             self.create(topology, &mtus)?;
             fs::write(stamp, description)?;
+            self.flows = UdpFlows::load(&self.folder);
         }
         self.flows.set(config.forwards.iter().copied());
         let ruleset = config.ruleset(&self.flows);
