@@ -11,19 +11,17 @@ use pool_state::{PoolState, features::Feature};
 use poold_core::clock::{boottime, pool_ms};
 use poold_core::reach::{Port, Protocol, Reach};
 use poold_core::{context::NodeContext, polling};
-use proto::{HostId, StoreId, VolumeId, v1::AgentReachRequest};
+use proto::{HostId, MigrationId, StoreId, VolumeId, v1::AgentReachRequest};
 use rand::seq::SliceRandom as _;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
 const INTERVAL: Duration = Duration::from_secs(3);
 
 /// How long the evidence must last; longer than the ports of a rebooted switch take to return.
 const CUT_OFF_AFTER: Duration = Duration::from_secs(15);
-
-/// Time in which two healthy hosts abort a migration.
-const ABORT_TIME: Duration = Duration::from_secs(1);
 
 /// Timeout for another host's probe.
 const AGENT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -128,8 +126,12 @@ async fn watch(context: &NodeContext, supervisor: &Supervisor) {
         if is_present != was_present {
             context.report(HostCommand::SetImpairment { host, impairment, is_present }.into()).await;
         }
-        if is_present && move_vms(context, supervisor).await {
-            tokio::time::sleep(ABORT_TIME).await;
+        let aborted = if is_present { move_vms(context, supervisor).await } else { Vec::new() };
+        if !aborted.is_empty() {
+            let have_ended = |state: &Arc<PoolState>| {
+                !aborted.iter().any(|id| state.migrations.get(id).is_some_and(|it| it.is_armed()))
+            };
+            drop(tokio::time::timeout(INTERVAL, context.consensus.watch().wait_for(have_ended)).await);
             move_vms(context, supervisor).await;
         }
     }
@@ -163,9 +165,9 @@ async fn peer_reaches_another(context: &NodeContext, peer: HostId, all: &[&Host]
     reply.get_ref().blocked_udp.len() + reply.get_ref().refused_udp.len() < count
 }
 
-/// Returns whether a migration was aborted, whose VM needs another call.
-async fn move_vms(context: &NodeContext, supervisor: &Supervisor) -> bool {
-    let mut has_aborted = false;
+/// Returns the migrations that it has aborted. Their VMs need another call.
+async fn move_vms(context: &NodeContext, supervisor: &Supervisor) -> Vec<MigrationId> {
+    let mut aborted = Vec::new();
     for process in supervisor.processes() {
         let state = context.consensus.local();
         let workload =
@@ -173,9 +175,11 @@ async fn move_vms(context: &NodeContext, supervisor: &Supervisor) -> bool {
         let Some((vm, status)) = workload.and_then(|it| it.vm()).zip(process.status) else { continue };
         let has_unflushed_writes = status.volumes.iter().any(|it| it.issued_seq > it.durable_seq);
         if let Some(command) = state.escape_storage_cut(vm, has_unflushed_writes, pool_ms()) {
-            has_aborted |= matches!(command, Command::Migration(MigrationCommand::MigrationAbort { .. }));
+            if let Command::Migration(MigrationCommand::MigrationAbort { migration, .. }) = command {
+                aborted.push(migration);
+            }
             context.report(command).await;
         }
     }
-    has_aborted
+    aborted
 }

@@ -20,7 +20,7 @@ pub mod zones;
 mod tests;
 
 use crate::{
-    command::{Command, Govern, HostCommand, MigrationCommand, PoolCommand, RestartCause, VmCommand},
+    command::{Command, Govern, HostCommand, MigrationCommand, PoolCommand, VmCommand},
     entry::{Entry, EntryForm, Seed},
     limits::PLAN_COMMANDS_MAX,
     rejection::Rejection,
@@ -247,17 +247,7 @@ impl Draft {
             .filter_map(|vm| Some((vm, self.state.disk_after_power_loss(vm)?.name.clone())))
             .map(|(vm, disk)| {
                 let problem = format!("every in-sync replica of its disk {disk} had lost power");
-                match self.state.armed_migration(vm) {
-                    Some(armed) => {
-                        MigrationCommand::MigrationAbort { migration: armed.id, reason: problem }.into()
-                    }
-                    None => VmCommand::RestartVm {
-                        vm: vm.id,
-                        expect_epoch: vm.epoch,
-                        cause: RestartCause::Failed { problem },
-                    }
-                    .into(),
-                }
+                self.state.restart_step(vm, problem)
             })
             .collect();
         restarts.into_iter().for_each(|command| self.propose(command));

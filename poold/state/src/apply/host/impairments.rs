@@ -31,8 +31,7 @@ impl PoolState {
     }
 
     /// Returns the command that moves a running VM away from a host that is cut off from its disks. A guest with
-    /// unflushed writes can't migrate, because they can't complete; it is restarted, and then boots elsewhere. An armed
-    /// migration forbids that restart, and is aborted first.
+    /// unflushed writes can't migrate, because they can't complete; it is restarted, and then boots elsewhere.
     #[must_use]
     pub fn escape_storage_cut(&self, vm: &Vm, has_unflushed_writes: bool, now_ms: u64) -> Option<Command> {
         let host = vm.placement.filter(|host| vm.is_reported_running() && self.is_cut_off(vm, *host))?;
@@ -66,19 +65,19 @@ impl PoolState {
             }
         }
         let problem = format!("host {} can't reach the replicas of its disks", self.host_name(host));
-        if vm.ha() != HaPolicy::Restart || vm.desired != Desired::Running {
-            return None;
-        }
+        let is_due =
+            self.armed_migration(vm).map_or_else(|| self.host_for(vm).is_ok(), |it| !it.is_aborting());
+        (is_due && vm.ha() == HaPolicy::Restart && vm.desired == Desired::Running)
+            .then(|| self.restart_step(vm, problem))
+    }
+
+    /// Returns the command that restarts a failed VM, or that aborts the armed migration which forbids the restart.
+    pub(crate) fn restart_step(&self, vm: &Vm, problem: String) -> Command {
         if let Some(armed) = self.armed_migration(vm) {
-            let abort = MigrationCommand::MigrationAbort { migration: armed.id, reason: problem };
-            return (!armed.is_aborting()).then(|| abort.into());
+            return MigrationCommand::MigrationAbort { migration: armed.id, reason: problem }.into();
         }
-        let restart = VmCommand::RestartVm {
-            vm: vm.id,
-            expect_epoch: vm.epoch,
-            cause: RestartCause::Failed { problem },
-        };
-        self.host_for(vm).is_ok().then(|| restart.into())
+        VmCommand::RestartVm { vm: vm.id, expect_epoch: vm.epoch, cause: RestartCause::Failed { problem } }
+            .into()
     }
 }
 
