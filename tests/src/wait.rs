@@ -1,5 +1,6 @@
 //! Waits for conditions with a deadline. All polling in the tests goes through this module.
 
+use crate::debian::systems::lab_dir;
 use anyhow::{Result, bail};
 use std::time::{Duration, Instant};
 
@@ -14,14 +15,10 @@ const POLL_INTERVAL_MAX: Duration = Duration::from_millis(150);
 /// The polling interval is the time waited so far divided by this number.
 const POLL_INTERVAL_DIVISOR: u32 = 20;
 
-fn pause(waited: Duration) -> Duration {
-    (waited / POLL_INTERVAL_DIVISOR).clamp(POLL_INTERVAL_MIN, POLL_INTERVAL_MAX)
-}
-
-/// Returns the pause after a poll that `took` this long. Without it, `poolctl` and its TLS handshakes take half of the
-/// lab's only CPU.
-fn pause_in_lab(took: Duration) -> Duration {
-    std::env::var_os("LAB_DIR").map_or(Duration::ZERO, |_| (took * 5).min(Duration::from_secs(3)))
+/// Returns the pause after a poll. In the lab it grows with the poll's duration, or polls would take half of the only CPU.
+fn pause(start: Instant, polled: Instant) -> Duration {
+    let rest = lab_dir().map_or(Duration::ZERO, |_| (polled.elapsed() * 9).min(Duration::from_secs(3)));
+    (start.elapsed() / POLL_INTERVAL_DIVISOR).clamp(POLL_INTERVAL_MIN, POLL_INTERVAL_MAX).max(rest)
 }
 
 /// Polls `look` until it returns a value, and returns that value.
@@ -49,7 +46,7 @@ pub fn wait_until<T>(
                 None => bail!("timed out after {deadline:?}: {what}"),
             }
         }
-        std::thread::sleep(pause(start.elapsed()).max(pause_in_lab(polled.elapsed())));
+        std::thread::sleep(pause(start, polled));
     }
 }
 
@@ -77,9 +74,7 @@ pub async fn until<T, F: Future<Output = Option<T>>>(
             return found;
         }
         assert!(start.elapsed() < deadline, "timed out after {deadline:?}: {what}");
-        // On an emulated CPU, polls at a fixed rate would starve the awaited work.
-        let rest = (polled.elapsed() * 9).min(Duration::from_secs(1));
-        tokio::time::sleep(pause(start.elapsed()).max(rest)).await;
+        tokio::time::sleep(pause(start, polled)).await;
     }
 }
 
