@@ -229,6 +229,7 @@ static STEPS: &[Step] = &[
     .tools(END_TO_END_TOOLS)
     .long(),
     Step::new("long-footprint", "the memory of the release programs", || {
+        build::programs(Profile::Release)?;
         suites::end_to_end(&END_TO_END, &["--ignored", FOOTPRINT])
     })
     .needs(&["build", RELEASE])
