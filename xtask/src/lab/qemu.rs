@@ -180,7 +180,7 @@ impl LabMachine<'_> {
 }
 
 fn has_slow_clock(scenarios: &[&Scenario]) -> bool {
-    scenarios.iter().any(|it| it.needs(Need::SlowClock))
+    !scenarios.iter().any(|it| it.needs(Need::RealTime))
 }
 
 /// Returns the lines of a file, omitting a last line that has no line feed yet.

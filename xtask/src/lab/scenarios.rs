@@ -33,8 +33,8 @@ pub enum Need {
     Crun,
     /// The modules and programs of private networks.
     Overlay,
-    /// The slow clock, with which the emulated CPU meets the timeouts of a pool.
-    SlowClock,
+    /// Real time instead of the slow clock, for a benchmark.
+    RealTime,
 }
 
 /// Scenarios that share a lab machine in one step of `cargo xtask test --long`.
@@ -95,6 +95,7 @@ const SMALL_KERNEL_NEEDS: &[Need] = &[
     Need::GuestFiles,
     Need::Qemu,
     Need::Crun,
+    Need::RealTime,
 ];
 
 /// All lab scenarios, in the order in which they run.
@@ -102,7 +103,6 @@ pub static SCENARIOS: [Scenario; 30] = [
     Scenario {
         name: "machine",
         about: "the VMM's tests, with the probe guest on the lab's KVM",
-        seconds: 600,
         script: "exec /lab/bin/test-runner /lab/target/debug/deps/vmm-machine --test-threads 2 --skip malice",
         ..SCENARIO
     },
@@ -137,7 +137,7 @@ pub static SCENARIOS: [Scenario; 30] = [
         about: "`cargo xtask demo`: a pool of three hosts, a live migration, a host failure",
         seconds: 420,
         group: Some(Group::Pool),
-        needs: &[Need::SlowClock, Need::Pool],
+        needs: &[Need::Pool],
         script: "exec /lab/target/debug/xtask demo",
     },
     Scenario {
@@ -145,7 +145,7 @@ pub static SCENARIOS: [Scenario; 30] = [
         about: "`poolctl host check` in a pool of two hosts: boots the host's kernel in a VM and migrates it",
         seconds: 900,
         group: Some(Group::Hosts),
-        needs: &[Need::SlowClock, Need::Pool],
+        needs: &[Need::Pool],
         script: concat!(include_str!("two-hosts.sh"), include_str!("host-check.sh")),
     },
     Scenario {
@@ -153,7 +153,7 @@ pub static SCENARIOS: [Scenario; 30] = [
         about: "a q35 VM with KVM, a TPM and the CPU of a Windows guest: Linux boots, migrates and is suspended",
         seconds: 1200,
         group: Some(Group::Hosts),
-        needs: &[Need::SlowClock, Need::Pool, Need::Q35],
+        needs: &[Need::Pool, Need::Q35],
         script: concat!(include_str!("two-hosts.sh"), include_str!("q35.sh")),
     },
     Scenario {
@@ -169,7 +169,7 @@ pub static SCENARIOS: [Scenario; 30] = [
         about: "two guests on three hosts: networks, VLAN, resize, 4 migrations under load, host failures, reboot, power button",
         seconds: 1500,
         group: Some(Group::Pool),
-        needs: &[Need::SlowClock, Need::Pool, Need::Small],
+        needs: &[Need::Pool, Need::Small],
         script: "/lab/target/debug/tests-stock_guest small /dev/lab/small 4 && test -s $LAB_DETAILS",
     },
     Scenario {
@@ -178,7 +178,6 @@ pub static SCENARIOS: [Scenario; 30] = [
         seconds: 3000,
         group: Some(Group::Containers),
         needs: &[
-            Need::SlowClock,
             Need::Pool,
             Need::GuestFiles,
             Need::Built("nginx", "image.tar"),
@@ -192,7 +191,6 @@ pub static SCENARIOS: [Scenario; 30] = [
         seconds: 3000,
         group: Some(Group::Containers),
         needs: &[
-            Need::SlowClock,
             Need::Pool,
             Need::GuestFiles,
             Need::Built("systemd", "root.tar.gz"),
@@ -205,7 +203,7 @@ pub static SCENARIOS: [Scenario; 30] = [
         about: "an encrypted private network with the built-in engine: forwards, firewall, migration, drain and suspend",
         seconds: 900,
         group: Some(Group::Hosts),
-        needs: &[Need::SlowClock, Need::Pool, Need::Tests, Need::Overlay],
+        needs: &[Need::Pool, Need::Tests, Need::Overlay],
         script: "exec /lab/bin/test-runner /lab/target/debug/deps/tests-with_vms --nocapture --test-threads 1 private::streams",
     },
     Scenario {
@@ -213,7 +211,7 @@ pub static SCENARIOS: [Scenario; 30] = [
         about: "WireGuard between hosts: IPv6, a new key, a failed link and a removed host",
         seconds: 900,
         group: Some(Group::Hosts),
-        needs: &[Need::SlowClock, Need::Pool, Need::Tests, Need::Overlay],
+        needs: &[Need::Pool, Need::Tests, Need::Overlay],
         script: "exec /lab/bin/test-runner /lab/target/debug/deps/tests-with_vms --nocapture --test-threads 1 --include-ignored private::tunnels",
     },
     Scenario {
@@ -222,6 +220,7 @@ pub static SCENARIOS: [Scenario; 30] = [
         seconds: 2400,
         group: None,
         needs: &[
+            Need::RealTime,
             Need::Pool,
             Need::Overlay,
             Need::Q35,
@@ -236,7 +235,7 @@ pub static SCENARIOS: [Scenario; 30] = [
         about: "the same with 50 migrations",
         seconds: 3000,
         group: None,
-        needs: &[Need::SlowClock, Need::Pool, Need::Small],
+        needs: &[Need::Pool, Need::Small],
         script: "/lab/target/debug/tests-stock_guest small /dev/lab/small 50 && test -s $LAB_DETAILS",
     },
     Scenario {
@@ -244,7 +243,7 @@ pub static SCENARIOS: [Scenario; 30] = [
         about: "a stock Debian in a pool of three hosts: login, live migration under load, reboot, power button",
         seconds: 3600,
         group: None,
-        needs: &[Need::SlowClock, Need::Pool, Need::Debian],
+        needs: &[Need::Pool, Need::Debian],
         script: "/lab/target/debug/tests-stock_guest debian /dev/lab/debian 1 && test -s $LAB_DETAILS",
     },
     Scenario {
@@ -252,7 +251,7 @@ pub static SCENARIOS: [Scenario; 30] = [
         about: "`cargo xtask demo --debian`: cloud image, template, VM, SSH login, live migration",
         seconds: 3600,
         group: None,
-        needs: &[Need::SlowClock, Need::Pool, Need::Cloud],
+        needs: &[Need::Pool, Need::Cloud],
         script: "exec /lab/target/debug/xtask demo --debian",
     },
     Scenario {
@@ -260,7 +259,7 @@ pub static SCENARIOS: [Scenario; 30] = [
         about: "Debian cloud images on ext4 and XFS: template to SSH login, migration during the session, a clone with new keys",
         seconds: 7200,
         group: Some(Group::Templates),
-        needs: &[Need::SlowClock, Need::Pool, Need::Cloud, Need::CloudOnXfs],
+        needs: &[Need::Pool, Need::Cloud, Need::CloudOnXfs],
         script: "/lab/target/debug/tests-stock_guest life /dev/lab/cloud /dev/lab/cloud-xfs && test -s $LAB_DETAILS",
     },
     Scenario {
@@ -268,7 +267,7 @@ pub static SCENARIOS: [Scenario; 30] = [
         about: "first boot of a cloud image with cloud-init, without a pool; produces the disk for `booted`",
         seconds: 1800,
         group: None,
-        needs: &[Need::SlowClock, Need::Cloud],
+        needs: &[Need::Cloud],
         script: "/lab/bin/vmm-lab first-boot && test -s $LAB_DETAILS",
     },
     Scenario {
@@ -276,7 +275,7 @@ pub static SCENARIOS: [Scenario; 30] = [
         about: "Debian with cloud-init and the guest agent: hot-plug, suspend, migrations, and a snapshot's clone and revert",
         seconds: 3600,
         group: Some(Group::Debian),
-        needs: &[Need::SlowClock, Need::Pool, Need::Cloud, Need::Booted],
+        needs: &[Need::Pool, Need::Cloud, Need::Booted],
         script: "/lab/target/debug/tests-stock_guest booted /dev/lab/booted && test -s $LAB_DETAILS",
     },
     Scenario {
@@ -298,7 +297,7 @@ pub static SCENARIOS: [Scenario; 30] = [
     Scenario {
         name: "process",
         about: "the tests of the VM process in isolation",
-        seconds: 1500,
+        seconds: 450,
         needs: &[Need::Pool, Need::Process],
         script: "exec sh /lab/tests.sh vm-process",
         ..SCENARIO
@@ -316,7 +315,7 @@ pub static SCENARIOS: [Scenario; 30] = [
         about: "systemd as PID 1: a guest survives a daemon restart, and shuts down cleanly when its host reboots",
         seconds: 3600,
         group: None,
-        needs: &[Need::SlowClock, Need::Pool, Need::Debian, Need::Small],
+        needs: &[Need::Pool, Need::Debian, Need::Small],
         script: include_str!("reboot.sh"),
     },
     Scenario {
@@ -324,7 +323,7 @@ pub static SCENARIOS: [Scenario; 30] = [
         about: "boot times compared with qemu's microvm; part of `cargo xtask bench vmm`",
         seconds: 1200,
         group: None,
-        needs: &[Need::Debian, Need::Qemu],
+        needs: &[Need::Debian, Need::Qemu, Need::RealTime],
         script: "/lab/bin/vmm-lab bench && test -s $LAB_DETAILS",
     },
     Scenario {
@@ -348,7 +347,7 @@ pub static SCENARIOS: [Scenario; 30] = [
         about: "disk hot-plug latency in Linux, compared with qemu's q35; part of `cargo xtask bench life --changes`",
         seconds: 600,
         group: None,
-        needs: &[Need::Qemu],
+        needs: &[Need::Qemu, Need::RealTime],
         script: "/lab/bin/vmm-lab plug && test -s $LAB_DETAILS",
     },
 ];
