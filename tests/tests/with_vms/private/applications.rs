@@ -75,6 +75,10 @@ fn four_more_applications_answer_on_their_published_ports() -> Result<()> {
     };
     check("resolver", "192.0.2.7", &|| sh(client, "busybox nslookup -type=a www.shop.test 10.99.0.1"))?;
     check("proxy", "origin", &|| get(client, (HOST, 8082), "/hostname"))?;
-    check("queue", "queued", &|| ask(client, (HOST, 6379), "AUTH sesame\r\nGET job\r\nQUIT\r\n"))?;
+    check("queue", "queued", &|| {
+        // No service depends on the job, so `apply` waits only for its start.
+        anyhow::ensure!(pool.vm("queue-seed")?["container"]["exit_code"] == 0, "the job has not succeeded");
+        ask(client, (HOST, 6379), "AUTH sesame\r\nGET job\r\nQUIT\r\n")
+    })?;
     check("cache", "warm", &|| get(client, (HOST, 8084), "/page"))
 }
