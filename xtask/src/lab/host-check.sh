@@ -14,4 +14,7 @@ passed kvm ""
 passed boot "/boot/vmlinuz-$(uname -r)"
 passed migration h2toh1
 passed migration h1toh2
-[ -z "$(poolctl vm list -o name)$(poolctl image list -o name)" ]
+passed q35-migration h2toh1
+passed q35-migration h1toh2
+# The pool keeps only the firmware that its first q35 VM has imported.
+[ -z "$(poolctl vm list -o name)$(poolctl image list -o name | sed /^firmware-/d)" ]

@@ -145,7 +145,7 @@ pub static SCENARIOS: [Scenario; 30] = [
         about: "`poolctl host check` in a pool of two hosts: boots the host's kernel in a VM and migrates it",
         seconds: 900,
         group: Some(Group::Hosts),
-        needs: &[Need::Pool],
+        needs: &[Need::Pool, Need::Q35],
         script: concat!(include_str!("two-hosts.sh"), include_str!("host-check.sh")),
     },
     Scenario {
