@@ -70,7 +70,7 @@ export const PAGES: readonly View[] = [
     name: "vms-import",
     path: "/vms",
     click: "button:has-text('Import VMs')",
-    there: "text=Import an appliance",
+    there: "role=dialog[name='Import VMs']",
   },
   { name: "vm-importing", path: "/vms/kiosk?pool=imports", there: "text=Last complete pass" },
   {

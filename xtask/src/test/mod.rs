@@ -167,7 +167,6 @@ static STEPS: &[Step] = &[
         .needs(PROGRAMS)
         .tools(BROWSER_TOOLS)
         .only_as_root()
-        .only_with_kvm()
         .full(),
     Step::new("released", "compatibility with released versions", || released::run(&programs(), has_kvm()))
         .needs(PROGRAMS)

@@ -9,11 +9,12 @@
 use super::{actions, node, sources};
 use crate::build::{self, Profile, end_with_us};
 use crate::guard::Guard;
+use crate::install::install;
 use crate::machine;
 use ::tests::binaries::workspace_dir;
 use ::tests::containers::Image;
 use ::tests::vms::PROBE_IMAGE;
-use ::tests::{Accelerator, Binaries, Host, Pool, Running, guest::grub};
+use ::tests::{Accelerator, Binaries, Host, Pool, Running, guest::grub, kvm_is_missing};
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 use std::fs::{self, File};
@@ -50,7 +51,7 @@ fn journeys(files: &[&str]) -> Command {
 /// Builds the programs and runs the browser tests that use a real pool.
 pub fn run() -> Result<()> {
     prepare()?;
-    machine::prepare_run()?;
+    install(&[machine::NETWORK_TOOLS, skip::tools::Q35])?;
     let folder = build::programs(Profile::Dev)?;
     let _guard = Guard::start()?;
     let is_long = std::env::var_os("LONG").is_some();
@@ -66,17 +67,22 @@ pub fn check(programs: &Path) -> Result<()> {
     }
     build::run(&mut journeys(&[]))?;
     actions::run(programs, false)?;
+    if kvm_is_missing().is_some() {
+        skip::record("web/tests/pool.spec.ts", skip::Need::Kvm);
+        return Ok(());
+    }
     real_pool(programs)
 }
 
 /// Runs the browser tests of `cargo xtask test --long`: against an in-memory pool, including cases that other tests
-/// also cover, then the slow actions against real hosts.
+/// also cover, then the slow actions against real hosts. Without KVM, the journeys that [`check`] skips run emulated.
 pub fn check_at_length(programs: &Path) -> Result<()> {
     if !is_ready()? {
         return Ok(());
     }
     build::run(journeys(&[]).env("LONG", "1"))?;
-    actions::run(programs, true)
+    actions::run(programs, true)?;
+    if kvm_is_missing().is_some() { real_pool(programs) } else { Ok(()) }
 }
 
 /// Runs the browser tests of containers, which boot Linux under emulation.
@@ -107,12 +113,13 @@ fn is_ready() -> Result<bool> {
 
 fn real_pool(programs: &Path) -> Result<()> {
     let binaries = Binaries::in_dir(programs)?;
-    let mut pool =
-        Pool::builder().name("web").hosts(0).qemu(Accelerator::Tcg).binaries(binaries.clone()).start()?;
+    let builder = Pool::builder().name("web").hosts(0).qemu(Accelerator::Tcg).emulated_without_kvm();
+    let mut pool = builder.binaries(binaries.clone()).start()?;
     for _ in 0..3 {
         pool.add_host()?;
     }
     pool.wait_hosts_up()?;
+    pool.wait_qemu()?;
     fill(&pool)?;
     set_password(&pool)?;
     visit(&pool, &binaries.poolctl)
@@ -122,7 +129,7 @@ fn real_pool(programs: &Path) -> Result<()> {
 #[expect(clippy::print_stdout, reason = "a program that talks to a person")]
 pub fn pictures() -> Result<()> {
     prepare()?;
-    machine::prepare_run()?;
+    install(&[machine::NETWORK_TOOLS, skip::tools::Q35])?;
     let programs = build::programs(Profile::Dev)?;
     let _guard = Guard::start()?;
     let folder = workspace_dir().join("docs/web-console");
@@ -147,7 +154,8 @@ pub fn pictures() -> Result<()> {
 
 /// Writes the README's screenshot into `folder`: three real hosts with running guests, after a live migration.
 fn picture_of_real_pool(programs: &Path, folder: &Path) -> Result<()> {
-    let pool = Pool::builder().vm_memory_bytes(1 << 30).binaries(Binaries::in_dir(programs)?).start()?;
+    let builder = Pool::builder().vm_memory_bytes(1 << 30).emulated_without_kvm();
+    let pool = builder.binaries(Binaries::in_dir(programs)?).start()?;
     for (name, memory, host) in [
         ("web1", "128MiB", "h1"),
         ("web2", "128MiB", "h1"),
@@ -193,7 +201,7 @@ fn fill(pool: &Pool) -> Result<()> {
     let image = image.to_str().context("the image path is not valid UTF-8")?;
     let import = ["template", "import", "golden", image, "--format", "raw", "--user", "ann"];
     let guest = ["--kernel", PROBE_IMAGE, "--cmdline", GUEST, "--vcpus", "1", "--memory", "64MiB"];
-    pool.poolctl(&[&import[..], &guest[..]].concat())?.ok()?;
+    pool.poolctl(&[&import[..], &guest[..], pool.probe_machine()].concat())?.ok()?;
     Ok(())
 }
 
