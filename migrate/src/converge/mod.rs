@@ -170,7 +170,7 @@ pub enum Decision {
     },
     /// Abort: pre-copy does not converge and the policy allows no further measure.
     GiveUp {
-        /// Predicted transfer time of the remaining dirty pages.
+        /// Predicted total downtime, which exceeds the limit.
         predicted: Duration,
         /// The downtime limit, including all increases that the policy has made.
         limit: Duration,
@@ -327,7 +327,7 @@ impl Convergence {
             return Decision::PostCopy { downtime_expected: self.fixed_cost(0) };
         }
         if !self.escalate(now, predicted, fixed) {
-            return Decision::GiveUp { predicted, limit: self.limit };
+            return Decision::GiveUp { predicted: predicted + fixed, limit: self.limit };
         }
         if predicted <= self.allowed(fixed) {
             return self.shorten_or_stop(facts.dirty_pages, predicted, fixed);

@@ -204,11 +204,25 @@ fn there_is_no_forecast_for_a_guest_that_will_be_given_up() {
 }
 
 #[test]
+fn giving_up_names_a_downtime_above_the_limit() {
+    // These pages alone would fit into the limit, but not with the fixed cost of a switchover.
+    let facts =
+        RoundMeasurements { data_pages: 1000, took: Duration::from_secs(1), dirty_pages: 25, proof_pages: 0 };
+    let mut controller = Convergence::new(Policy::Gentle, Duration::ZERO, 1, Moment::default());
+    controller.after_round(Moment::default(), facts);
+    let end = controller.after_round(Moment::default().after(GENTLE_DEADLINE * 2), facts);
+    assert!(matches!(end, Decision::GiveUp { predicted, limit } if predicted > limit), "{end:?}");
+}
+
+#[test]
 fn gentle_never_slows_and_gives_up_at_its_deadline() {
     let (rounds, end, controller) = run(Policy::Gentle, |_| 1 << 18);
     assert_eq!(
         end,
-        Decision::GiveUp { predicted: controller.time_of(1 << 18), limit: DOWNTIME_LIMIT_DEFAULT }
+        Decision::GiveUp {
+            predicted: controller.time_of(1 << 18) + FIXED_COST,
+            limit: DOWNTIME_LIMIT_DEFAULT
+        }
     );
     assert_eq!(controller.throttle_percent, 0);
     assert!(rounds > 500, "about one round a second: {rounds}");

@@ -369,11 +369,11 @@ pub enum AbortCause {
     },
     /// The guest dirties memory faster than the link can transfer it.
     #[error(
-        "the guest dirties memory too fast: {} ms for the last pages, limit {} ms; allow more downtime or use must-finish",
+        "the guest dirties memory too fast: expected downtime {} ms, limit {} ms; allow more downtime or use must-finish",
         .predicted.as_millis(), .limit.as_millis()
     )]
     NotConverging {
-        /// Predicted transfer time of the remaining dirty pages.
+        /// Predicted total downtime, which exceeds the limit.
         predicted: Duration,
         /// Downtime limit that applied when the migration was aborted, including any increases made while it ran.
         limit: Duration,
