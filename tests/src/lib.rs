@@ -33,6 +33,7 @@ pub mod guest;
 pub mod host;
 pub mod huge_pages;
 pub mod hypervisor;
+pub mod lab;
 pub mod leftovers;
 pub mod links;
 pub mod metrics;

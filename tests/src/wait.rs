@@ -1,6 +1,6 @@
 //! Waits for conditions with a deadline. All polling in the tests goes through this module.
 
-use crate::debian::systems::lab_dir;
+use crate::lab::lab_dir;
 use anyhow::{Result, bail};
 use std::time::{Duration, Instant};
 

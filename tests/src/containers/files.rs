@@ -35,7 +35,7 @@ pub fn guest_files() -> Result<PathBuf> {
 /// # Errors
 /// Fails like [`pack_guest_files`].
 pub fn guest_files_of(programs: &Path) -> Result<PathBuf> {
-    if systems::lab_dir().is_some() {
+    if crate::lab::lab_dir().is_some() {
         return Ok(Path::new("/").join(INSTALLED));
     }
     let changed = |path: PathBuf| {

@@ -2,7 +2,7 @@
 
 use crate::artefact_cache::CacheEntry;
 use crate::binaries::{target_root, workspace_dir};
-use crate::output;
+use crate::{lab::lab_dir, output};
 use anyhow::{Context as _, Result};
 use std::fs;
 use std::path::PathBuf;
@@ -48,12 +48,6 @@ pub fn tools_of(name: &str) -> &'static str {
         "iperf" => "bsdtar",
         _ => "",
     }
-}
-
-/// Inside the lab machine, which can't build anything, returns the directory of the files that were packed for it.
-#[must_use]
-pub fn lab_dir() -> Option<PathBuf> {
-    std::env::var_os("LAB_DIR").map(PathBuf::from)
 }
 
 /// Returns the path of the QEMU from Debian's backports.

@@ -74,7 +74,7 @@ impl Testbed {
     fn migration_gap(&self) -> Result<ComparisonRow> {
         self.pool.import_probe()?;
         // The probe answers once per MiB that it writes. In the lab, both hosts share one emulated CPU with it.
-        let (rate, runs) = if systems::lab_dir().is_some() { ("4M", 3) } else { ("128M", RUNS) };
+        let (rate, runs) = if tests::lab::lab_dir().is_some() { ("4M", 3) } else { ("128M", RUNS) };
         let gap = |name: &str, option: &str, address: [u8; 4]| -> Result<f64> {
             self.start_vm(
                 name,

@@ -19,7 +19,7 @@ use crate::{lab, machine};
 use anyhow::Result;
 use clap::Args;
 use guests::Figures;
-use tests::debian::systems;
+use tests::lab::lab_dir;
 
 /// Number of runs of each timed measurement. The contenders alternate, and the median counts.
 const RUNS: usize = 3;
@@ -37,7 +37,7 @@ pub struct Options {
 
 /// Runs the container benchmark and prints its results.
 pub fn run(options: &Options, environment: &Environment) -> Result<()> {
-    if systems::lab_dir().is_some() {
+    if lab_dir().is_some() {
         let figures = Testbed::with(1, |testbed| guests::measure(testbed, options))?;
         return lab::report(&serde_json::to_value(figures)?);
     }
