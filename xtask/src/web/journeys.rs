@@ -223,6 +223,7 @@ fn visit(pool: &Pool, poolctl: &Path) -> Result<()> {
     chromium.env("POOL_ADDRESS", address).env("POOL_PROXY", console.0.id().to_string());
     chromium.env("POOL_HOSTS", Value::Array(hosts).to_string()).env("POOL_PASSWORD", PASSWORD);
     chromium.env("POOL_POOLCTL", poolctl).env("POOL_CONFIG", pool.admin_config());
+    chromium.envs(pool.is_emulated().then_some(("POOL_EMULATED", "1")));
     chromium.env("POOL_ISO", grub::write_cd(pool.dir())?);
     build::run(&mut chromium)
 }
