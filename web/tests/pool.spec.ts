@@ -251,6 +251,9 @@ describe.runIf(ADDRESS)("a pool of three hosts", () => {
     beatsBefore = await beats();
     // A browser that does not trust the other hosts' certificates can't probe them.
     await own.route("**/alive", route => route.abort());
+    // Guests outlive their daemon, so its VM processes must die with it.
+    process.kill(victim.daemon, "SIGSTOP");
+    execFileSync("pkill", ["-KILL", "--parent", String(victim.daemon)]);
     process.kill(victim.daemon, "SIGKILL");
     const other = HOSTS.find(host => host !== victim);
     expect(await own.getByRole("link", { name: `Open ${other?.name}` }).getAttribute("href")).toContain(

@@ -103,7 +103,7 @@ const END_TO_END_TOOLS: &[&str] = &[
     "restic garage /usr/share/zoneinfo/Europe/Berlin",
 ];
 
-const BROWSER_TOOLS: &[&str] = &[NETWORK_TOOLS, GRUB_TOOLS, Q35, "xorriso qemu-img mke2fs zstd"];
+const BROWSER_TOOLS: &[&str] = &[NETWORK_TOOLS, GRUB_TOOLS, Q35, "xorriso qemu-img mke2fs zstd pgrep"];
 const RELEASED_TOOLS: &[&str] = &["jq zstd python3 pgrep git"];
 
 /// Names of the build steps that other test steps depend on.
