@@ -64,11 +64,13 @@ impl PoolState {
                 return None;
             }
         }
+        if vm.ha() != HaPolicy::Restart || vm.desired != Desired::Running {
+            return None;
+        }
         let problem = format!("host {} can't reach the replicas of its disks", self.host_name(host));
         let is_due =
             self.armed_migration(vm).map_or_else(|| self.host_for(vm).is_ok(), |it| !it.is_aborting());
-        (is_due && vm.ha() == HaPolicy::Restart && vm.desired == Desired::Running)
-            .then(|| self.restart_step(vm, problem))
+        is_due.then(|| self.restart_step(vm, problem))
     }
 
     /// Returns the command that restarts a failed VM, or that aborts the armed migration which forbids the restart.
