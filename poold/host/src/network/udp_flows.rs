@@ -25,6 +25,8 @@ type Target = (Ipv4Addr, Forward);
 #[derive(Debug)]
 pub struct UdpFlows {
     record: PathBuf,
+    /// The content of `record`.
+    recorded: Vec<Target>,
     current: Vec<Target>,
     ended: Vec<(Target, Instant)>,
     /// Whether the connection table agrees with `current`. That is unknown after a daemon restart.
@@ -35,25 +37,35 @@ impl UdpFlows {
     /// Starts from the forwards that an earlier daemon has recorded in `folder`.
     pub fn load(folder: &Path) -> Self {
         let record = folder.join(RECORD);
-        let current = serde_json::from_slice(&std::fs::read(&record).unwrap_or_default()).unwrap_or_default();
-        Self { record, current, ended: Vec::new(), is_clean: false }
+        let current: Vec<_> =
+            serde_json::from_slice(&std::fs::read(&record).unwrap_or_default()).unwrap_or_default();
+        Self { record, recorded: current.clone(), current, ended: Vec::new(), is_clean: false }
+    }
+
+    /// Makes the next [`Self::set`] write the record again, after its folder was emptied.
+    pub fn forget_record(&mut self) {
+        self.recorded.clear();
     }
 
     /// Records the forwards of the rules that are about to be loaded.
     pub fn set(&mut self, forwards: impl Iterator<Item = Target>) {
         let old = std::mem::replace(&mut self.current, forwards.filter(|it| it.1.protocol == UDP).collect());
-        let had_ended = self.ended.len();
         self.ended.retain(|(_, since)| since.elapsed() < ENDED_FOR);
-        if old == self.current && had_ended == self.ended.len() {
+        if old != self.current {
+            self.is_clean = false;
+            self.ended.extend(old.into_iter().map(|target| (target, Instant::now())));
+            self.ended.retain(|(target, _)| !self.current.contains(target));
+        }
+        let all = Vec::from_iter(self.current.iter().copied().chain(self.ended.iter().map(|it| it.0)));
+        if all == self.recorded {
             return;
         }
-        self.is_clean &= old == self.current;
-        self.ended.extend(old.into_iter().map(|target| (target, Instant::now())));
-        self.ended.retain(|(target, _)| !self.current.contains(target));
-        let all = Vec::from_iter(self.current.iter().chain(self.ended.iter().map(|it| &it.0)));
-        // A full disk must not keep the rules from being loaded.
-        if let Err(error) = write_private(&self.record, serde_json::json!(all).to_string().as_bytes()) {
-            tracing::warn!(%error, file = %self.record.display(), "can't record the UDP forwards");
+        match write_private(&self.record, serde_json::json!(all).to_string().as_bytes()) {
+            Ok(()) => self.recorded = all,
+            // A full disk must not keep the rules from being loaded.
+            Err(error) => {
+                tracing::warn!(%error, file = %self.record.display(), "can't record the UDP forwards")
+            }
         }
     }
 
@@ -98,4 +110,21 @@ fn connects((ip, Forward { public, guest, .. }): Target, port: u16, socket: Sock
     *socket.ip() == ip
         && public.contains(port)
         && socket.port().checked_sub(guest.first) == Some(port - public.first)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_record_that_could_not_be_written_is_written_by_the_next_pass() {
+        let dir = tempfile::tempdir().unwrap();
+        let folder = dir.path().join("missing");
+        let forwards = [([10, 7, 0, 2].into(), "udp/7".parse().unwrap())];
+        let mut flows = UdpFlows::load(&folder);
+        flows.set(forwards.into_iter());
+        std::fs::create_dir(&folder).unwrap();
+        flows.set(forwards.into_iter());
+        assert_eq!(UdpFlows::load(&folder).current, forwards);
+    }
 }

@@ -76,7 +76,7 @@ impl Instance {
             self.destroy()?;
             self.create(topology, &mtus)?;
             fs::write(stamp, description)?;
-            self.flows = UdpFlows::load(&self.folder);
+            self.flows.forget_record();
         }
         self.flows.set(config.forwards.iter().copied());
         let ruleset = config.ruleset(&self.flows);
