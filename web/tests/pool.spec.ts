@@ -7,6 +7,7 @@ import { accessibilityViolations, CALLS, launch } from "./browser.ts";
 import { BROWSER_CALLS } from "./coverage.ts";
 import { confirmsByPassword, logsInAtAProvider, servesALimitedUser } from "./logins.ts";
 import { Newcomer } from "./newcomer.ts";
+import { machine } from "./operator.ts";
 import { ADDRESS, goTo, HOSTS, logIn, openHost, openPool, PROXY, type Server } from "./pool.ts";
 import { installsFromIso } from "./screen.ts";
 
@@ -251,10 +252,7 @@ describe.runIf(ADDRESS)("a pool of three hosts", () => {
     beatsBefore = await beats();
     // A browser that does not trust the other hosts' certificates can't probe them.
     await own.route("**/alive", route => route.abort());
-    // Guests outlive their daemon, so its VM processes must die with it.
-    process.kill(victim.daemon, "SIGSTOP");
-    execFileSync("pkill", ["-KILL", "--parent", String(victim.daemon)]);
-    process.kill(victim.daemon, "SIGKILL");
+    await machine("kill", victim.name);
     const other = HOSTS.find(host => host !== victim);
     expect(await own.getByRole("link", { name: `Open ${other?.name}` }).getAttribute("href")).toContain(
       other?.url,

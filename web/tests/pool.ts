@@ -14,8 +14,6 @@ export interface Server {
   name: string;
   /** URL of the host's own console. */
   url: string;
-  /** PID of the host's daemon. */
-  daemon: number;
 }
 export const HOSTS: readonly Server[] = JSON.parse(env("POOL_HOSTS") || "[]");
 

@@ -18,6 +18,10 @@ pub const DISK_TOOLS: &str = "debugfs mkfs.xfs mkfs.btrfs lvm sfdisk";
 /// Tools that build and serve container images.
 pub const IMAGE_TOOLS: &str = "umoci skopeo docker-registry openssl setcap xz bzip2 zstd";
 
+/// Tools for the web console's tests against real hosts.
+pub const BROWSER_TOOLS: &[&str] =
+    &[NETWORK_TOOLS, GRUB_TOOLS, skip::tools::Q35, "xorriso qemu-img mke2fs zstd"];
+
 /// Ensures that Chromium is installed, unless `CHROMIUM` names a browser.
 pub fn prepare_browser() -> Result<()> {
     if std::env::var_os("CHROMIUM").is_some() { Ok(()) } else { install(&["chromium-headless-shell"]) }

@@ -20,7 +20,7 @@ pub use runner::STEP_COMMAND;
 use crate::build::{self, Profile, cargo, prebuilt};
 use crate::install::install;
 use crate::lab::Group;
-use crate::machine::{DISK_TOOLS, GRUB_TOOLS, IMAGE_TOOLS, NETWORK_TOOLS};
+use crate::machine::{BROWSER_TOOLS, DISK_TOOLS, GRUB_TOOLS, IMAGE_TOOLS, NETWORK_TOOLS};
 use crate::{lab, machine, package, released, tidy, web};
 use ::tests::binaries::workspace_dir;
 use ::tests::containers::guest_files_of;
@@ -103,7 +103,6 @@ const END_TO_END_TOOLS: &[&str] = &[
     "restic garage /usr/share/zoneinfo/Europe/Berlin",
 ];
 
-const BROWSER_TOOLS: &[&str] = &[NETWORK_TOOLS, GRUB_TOOLS, Q35, "xorriso qemu-img mke2fs zstd pgrep"];
 const RELEASED_TOOLS: &[&str] = &["jq zstd python3 pgrep git"];
 
 /// Names of the build steps that other test steps depend on.

@@ -6,7 +6,7 @@
 //!        └───────── a password ─────────────┘
 //! ```
 
-use super::{actions, node, sources};
+use super::{actions, control, node, sources};
 use crate::build::{self, Profile, end_with_us};
 use crate::guard::Guard;
 use crate::install::install;
@@ -14,7 +14,7 @@ use crate::machine;
 use ::tests::binaries::workspace_dir;
 use ::tests::containers::Image;
 use ::tests::vms::PROBE_IMAGE;
-use ::tests::{Accelerator, Binaries, Host, Pool, Running, guest::grub, kvm_is_missing};
+use ::tests::{Accelerator, Binaries, Pool, Running, guest::grub, kvm_is_missing};
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 use std::fs::{self, File};
@@ -51,7 +51,7 @@ fn journeys(files: &[&str]) -> Command {
 /// Builds the programs and runs the browser tests that use a real pool.
 pub fn run() -> Result<()> {
     prepare()?;
-    install(&[machine::NETWORK_TOOLS, skip::tools::Q35])?;
+    install(machine::BROWSER_TOOLS)?;
     let folder = build::programs(Profile::Dev)?;
     let _guard = Guard::start()?;
     let is_long = std::env::var_os("LONG").is_some();
@@ -122,14 +122,14 @@ fn real_pool(programs: &Path) -> Result<()> {
     pool.wait_qemu()?;
     fill(&pool)?;
     set_password(&pool)?;
-    visit(&pool, &binaries.poolctl)
+    visit(&mut pool, &binaries.poolctl)
 }
 
 /// Regenerates the manual's screenshots from an in-memory pool, and the README's from a real one.
 #[expect(clippy::print_stdout, reason = "a program that talks to a person")]
 pub fn pictures() -> Result<()> {
     prepare()?;
-    install(&[machine::NETWORK_TOOLS, skip::tools::Q35])?;
+    install(machine::BROWSER_TOOLS)?;
     let programs = build::programs(Profile::Dev)?;
     let _guard = Guard::start()?;
     let folder = workspace_dir().join("docs/web-console");
@@ -215,22 +215,18 @@ fn set_password(pool: &Pool) -> Result<()> {
     Ok(())
 }
 
-/// Runs the browser tests against real hosts. The tests pause `poolctl web` temporarily and kill a daemon.
-fn visit(pool: &Pool, poolctl: &Path) -> Result<()> {
+/// Runs the browser tests against real hosts. The tests pause `poolctl web` temporarily and kill a host.
+fn visit(pool: &mut Pool, poolctl: &Path) -> Result<()> {
     let (console, address) = open(pool)?;
-    let hosts = pool.hosts().iter().map(host_json).collect::<Result<Vec<_>>>()?;
+    let hosts = pool
+        .hosts()
+        .iter()
+        .map(|it| json!({ "name": it.name(), "url": format!("https://{}", it.address()) }));
     let mut chromium = journeys(&["pool.spec.ts"]);
     chromium.env("POOL_ADDRESS", address).env("POOL_PROXY", console.0.id().to_string());
-    chromium.env("POOL_HOSTS", Value::Array(hosts).to_string()).env("POOL_PASSWORD", PASSWORD);
+    chromium.env("POOL_HOSTS", Value::from_iter(hosts).to_string()).env("POOL_PASSWORD", PASSWORD);
     chromium.env("POOL_POOLCTL", poolctl).env("POOL_CONFIG", pool.admin_config());
     chromium.envs(pool.is_emulated().then_some(("POOL_EMULATED", "1")));
     chromium.env("POOL_ISO", grub::write_cd(pool.dir())?);
-    build::run(&mut chromium)
-}
-
-/// Describes a host in the JSON format that `web/tests/pool.ts` reads.
-fn host_json(host: &Host) -> Result<Value> {
-    let daemon = host.daemon().with_context(|| format!("{} has no daemon", host.name()))?;
-    let url = format!("https://{}", host.address());
-    Ok(json!({ "name": host.name(), "url": url, "daemon": daemon.pid }))
+    control::run(chromium, pool)
 }

@@ -12,6 +12,7 @@
 //! Chromium.
 
 mod actions;
+mod control;
 mod journeys;
 mod node;
 mod notices;
