@@ -79,7 +79,7 @@ impl Client {
     pub fn call(&self, call: &str, messages: &str) -> Result<Value> {
         let mut stream = self.open(call, messages)?;
         let first = self.read(&mut stream, |_| true)?.remove(0);
-        if !call.ends_with("/Watch") && !call.ends_with("/Follow") {
+        if !["/Watch", "/Follow", "/Screen"].iter().any(|endless| call.ends_with(endless)) {
             self.runtime.block_on(async { timeout(PATIENCE, stream.trailers()).await })?.map_err(describe)?;
         }
         Ok(first)

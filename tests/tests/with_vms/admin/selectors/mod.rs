@@ -10,14 +10,14 @@ use serde_json::Value;
 use std::fs::File;
 use tests::vms::PROBE_IDLE;
 use tests::wait::PATIENCE;
-use tests::{Pool, in_turn, output, pool::Timing};
+use tests::{Network, Pool, in_turn, links::within, output, pool::Timing};
 
 /// Gives a team one object of each kind, and returns the ID of its migration.
 fn populate(pool: &Pool, team: &str) -> Result<String> {
-    let image = pool.dir().join("image.raw");
+    let (image, machine) = (pool.dir().join("image.raw"), pool.probe_machine().join(" "));
     let script = format!(
         "volume create $-vm-disk --size 16MiB
-        vm create $-vm --vcpus 1 --memory 64MiB --kernel probe --cmdline {PROBE_IDLE} --disk $-vm-disk --label team=$
+        vm create $-vm --vcpus 1 --memory 64MiB --kernel probe --cmdline {PROBE_IDLE} --disk $-vm-disk --label team=$ {machine}
         vm start $-vm --host h1
         vm migrate $-vm --to h2
         template import $-template {} --kernel probe --cmdline {PROBE_IDLE} --memory 64MiB --label team=$
@@ -53,11 +53,18 @@ fn upload_as_admin(pool: &Pool) -> Result<()> {
 #[test]
 fn a_limited_role_reaches_only_its_own_objects_in_every_call() -> Result<()> {
     let _turn = in_turn();
-    let pool = Pool::builder().hosts(2).timing(Timing::Default).start()?;
+    // One call creates a private network, whose links must not appear on this machine.
+    let builder = Pool::builder().hosts(2).network(Network::Namespaces).timing(Timing::Default);
+    let pool = builder.emulated_without_kvm().start()?;
+    let (_, operator) = pool.namespaces(0)?;
+    within(&operator, || make_every_call(&pool))
+}
+
+fn make_every_call(pool: &Pool) -> Result<()> {
     let (config, image) = (pool.dir().join("ann.toml"), pool.dir().join("image.raw"));
     File::create(&image)?.set_len(1 << 20)?;
     pool.import_probe()?;
-    Folder::add(&pool)?;
+    Folder::add(pool)?;
     pool.run("net create lan --bridge absent0")?;
     pool.run(&format!(
         "template import shared {} --kernel probe --cmdline {PROBE_IDLE} --memory 64MiB --label os=none",
@@ -66,14 +73,14 @@ fn a_limited_role_reaches_only_its_own_objects_in_every_call() -> Result<()> {
     pool.run(&format!("user create ann --role operator --selector team=ours --out {}", config.display()))?;
     let (admin, ann) = (Client::connect(&pool.admin_config())?, Client::connect(&config)?);
     let mut watches = ["LiveService/Watch", "EventService/Watch"].map(|call| ann.open(call, "{}").unwrap());
-    let (theirs, ours) = (populate(&pool, "secret")?, populate(&pool, "ours")?);
+    let (theirs, ours) = (populate(pool, "secret")?, populate(pool, "ours")?);
     pool.run("secret create secret-key /etc/os-release --label team=secret")?;
     pool.run("group create both --rule together --vm secret-cold --vm ours-cold")?;
     admin.call(
         "VmService/Set",
         r#"{"vm": "secret-cold", "spec": {"vcpus": 2}, "meta": {"request_id": "of-the-admin"}}"#,
     )?;
-    upload_as_admin(&pool)?;
+    upload_as_admin(pool)?;
 
     let mut failures = unlisted_calls_that_are_allowed(&ann);
     for (call, expected, request) in calls::lines() {
@@ -89,15 +96,16 @@ fn a_limited_role_reaches_only_its_own_objects_in_every_call() -> Result<()> {
             }
         }
         let own = answer("ours", &ours);
+        let expected = if expected == "NO_SCREEN" && pool.is_emulated() { "OK" } else { expected };
         if !own.contains(expected) || own.replace(r#""secrets":"#, "").contains("secret") {
             failures.push(format!("{call} {request}: {own}"));
         }
         if own.contains("deadlineMs") || own.contains("\"outcome\"") {
-            wait_idle(&pool)?;
+            wait_idle(pool)?;
         }
     }
     ensure!(failures.is_empty(), "{}", failures.join("\n"));
-    everything_created_belongs_to_the_team(&pool, &ann)?;
+    everything_created_belongs_to_the_team(pool, &ann)?;
 
     pool.run("volume create marker --size 1MiB --label team=ours")?;
     for watch in &mut watches {
@@ -105,8 +113,8 @@ fn a_limited_role_reaches_only_its_own_objects_in_every_call() -> Result<()> {
             Value::from(ann.read(watch, |message| message.to_string().contains("marker"))?).to_string();
         ensure!(seen.contains("ours-vm") && !seen.contains("secret"), "{seen}");
     }
-    a_reused_name_reveals_no_history(&pool, &ann)?;
-    streams_end_when_access_ends(&pool, &ann)
+    a_reused_name_reveals_no_history(pool, &ann)?;
+    streams_end_when_access_ends(pool, &ann)
 }
 
 fn a_reused_name_reveals_no_history(pool: &Pool, ann: &Client) -> Result<()> {
