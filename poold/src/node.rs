@@ -63,7 +63,7 @@ use poold_core::hardware::local_facts;
 use poold_host::images::{ImageError, ImageStore};
 use poold_host::lease::{LeaderHandle, LeaseApi, LeaseClient};
 use poold_host::network::Networks;
-use poold_host::replica::ReplicaError;
+use poold_host::replica::{ReplicaError, heap};
 use poold_host::supervisor::{Ability, Gate, Launch, Privilege, ProcessError, Supervisor};
 use poold_host::time_series::Meter;
 use poold_host::transfers::{ContainerImages, Uploads, VolumeTransfers};
@@ -240,6 +240,7 @@ pub async fn run(
     tasks.spawn(lease::run_leader(context.clone(), leader_queue));
     tasks.spawn(poold_host::health::log_lag::run(context.clone()));
     tasks.spawn(replica.housekeeping());
+    tasks.spawn(heap::trim_periodically(heap::TRIM_INTERVAL, context.shutdown.clone()));
     tasks.spawn(replica.disks());
     tasks.spawn(replica.links());
     tasks.spawn(poold_host::health::links::run(context.clone()));

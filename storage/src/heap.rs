@@ -6,6 +6,8 @@
 
 use libc::c_int;
 use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+use tokio_util::sync::CancellationToken;
 
 /// Bytes of free memory that a malloc arena keeps instead of returning them to the kernel (`M_TRIM_THRESHOLD`). Equal
 /// to the data in flight on one connection.
@@ -19,6 +21,9 @@ const MMAP_THRESHOLD_BYTES: c_int = 512 << 10;
 /// The thresholds during a [`BulkTransfer`]. They cover a message buffer that has doubled, and all queued messages.
 const BULK_TRIM_THRESHOLD_BYTES: c_int = 64 << 20;
 const BULK_MMAP_THRESHOLD_BYTES: c_int = 4 << 20;
+
+/// Long enough that refilling the released pages costs a busy data path next to nothing.
+pub const TRIM_INTERVAL: Duration = Duration::from_secs(30);
 
 static BULK_TRANSFERS: Mutex<usize> = Mutex::new(0);
 
@@ -42,10 +47,22 @@ impl Drop for BulkTransfer {
         *count -= 1;
         if *count == 0 {
             tune_allocator();
-            // SAFETY: the call only releases free memory, under the allocator's locks.
-            unsafe { libc::malloc_trim(0) };
+            trim();
         }
     }
+}
+
+/// Returns free memory to the kernel at intervals. By itself, malloc releases only the top of an arena, so one small
+/// allocation above the buffers of a resync keeps them all resident, in every arena that has served one.
+pub async fn trim_periodically(interval: Duration, shutdown: CancellationToken) {
+    while shutdown.run_until_cancelled(tokio::time::sleep(interval)).await.is_some() {
+        tokio::task::spawn_blocking(trim).await.ok();
+    }
+}
+
+fn trim() {
+    // SAFETY: the call only releases free memory, under the allocator's locks.
+    unsafe { libc::malloc_trim(0) };
 }
 
 /// Configures malloc to keep freed memory for reuse instead of returning it to the kernel. Must be called before the
