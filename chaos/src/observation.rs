@@ -120,7 +120,7 @@ pub enum Resource {
     Threads,
     Processes,
     LogBytesPerSecond,
-    /// Size of a backup of the pool state.
+    /// Serialised size of a part of the pool state.
     StateKib,
     /// Usage as `disk list` reports it.
     LiveDataKib,

@@ -30,7 +30,8 @@ fn noise(resource: Resource) -> u64 {
         Resource::Descriptors => 24,
         Resource::Threads | Resource::Processes => 8,
         Resource::LogBytesPerSecond => 2048,
-        Resource::StateKib | Resource::LiveDataKib | Resource::StoreKib => 0,
+        Resource::StateKib => 16,
+        Resource::LiveDataKib | Resource::StoreKib => 0,
     }
 }
 

@@ -2,6 +2,9 @@
 
 use crate::observation::{Recorder, Resource, Seen};
 use anyhow::Result;
+use pool_state::{features::NEWEST, form};
+use poold_core::consensus::backup;
+use proto::limits::pool::MIGRATIONS_MAX;
 use std::os::unix::fs::MetadataExt as _;
 use std::time::{Duration, Instant};
 use std::{collections::BTreeSet, fs, path::Path};
@@ -87,7 +90,22 @@ impl<'a> Sampler<'a> {
         let file = self.pool.dir().join("state.backup");
         fs::remove_file(&file).ok();
         self.pool.poolctl(&["--timeout", "10s", "pool", "backup", &file.to_string_lossy()])?.ok()?;
-        self.record(Resource::StateKib, POOL, file.metadata()?.len() >> 10);
+        let bytes = fs::read(file)?;
+        let state = backup::decode(&bytes, NEWEST)?;
+        // The histories are most of the state, and would hide a leak in the rest.
+        let histories =
+            form::write(&(&state.tasks, &state.events, &state.audit, &state.requests), NEWEST, "")?.len();
+        let migrations = form::write(&state.migrations, NEWEST, "")?.len();
+        for (part, size) in [
+            ("the objects", bytes.len() - histories - migrations),
+            ("the histories", histories),
+            (
+                "a full history of migrations",
+                migrations * MIGRATIONS_MAX / state.migrations.len().clamp(1, MIGRATIONS_MAX),
+            ),
+        ] {
+            self.record(Resource::StateKib, part, size as u64 >> 10);
+        }
         Ok(())
     }
 
