@@ -11,6 +11,7 @@ use tests::{Host, Pool};
 
 use crate::campaign::{self, Config};
 use crate::fault::{DiskPart, Fault, Kept, Victim};
+use crate::nbd::Export;
 use crate::nemesis::{self, ActiveFault};
 use crate::observation::{Part, Recorder, Seen};
 use crate::pace::pause;
@@ -18,7 +19,7 @@ use crate::people::People;
 use crate::plan::FaultMix;
 use crate::report::Report;
 use crate::scenario::{Blow, PHASES, Role, Scenario, Step, VM, VOLUME};
-use crate::{finale, members, pressure, workload};
+use crate::{finale, members, pressure, stamps, workload};
 
 /// Timeout for one scenario step, sized for two busy cores.
 const STEP_DEADLINE: Duration = Duration::from_secs(60);
@@ -106,6 +107,7 @@ struct Case<'a> {
     marked: Option<usize>,
     /// Hosts that were removed or lost their state; their daemons may exit until they rejoin.
     outside: BTreeSet<usize>,
+    export: Option<Export>,
 }
 
 impl<'a> Case<'a> {
@@ -128,6 +130,7 @@ impl<'a> Case<'a> {
             last_migration: None,
             marked: None,
             outside: BTreeSet::new(),
+            export: None,
         }
     }
 
@@ -185,6 +188,8 @@ impl<'a> Case<'a> {
                 Ok(())
             }
             Step::Rejoin(role) => self.rejoin(*role),
+            Step::Export(role) => self.export(*role),
+            Step::Write(block) => self.write(*block),
             Step::Join {} => self.join_all(),
             Step::Load { seconds } => self.load(*seconds),
             Step::Mistake(mistake) => {
@@ -202,6 +207,20 @@ impl<'a> Case<'a> {
                 Ok(())
             }
         }
+    }
+
+    fn export(&mut self, role: Role) -> Result<()> {
+        let host = self.pool.host(self.role(role)?).name();
+        self.export = Some(wait_until(STEP_DEADLINE, "the export opens", || {
+            stamps::open_at(self.pool, host).map(Some)
+        })?);
+        Ok(())
+    }
+
+    fn write(&mut self, block: u64) -> Result<()> {
+        let export = self.export.as_mut().context("`write` needs an earlier `export`")?;
+        stamps::write(self.recorder, export, 0, block, rand::random());
+        Ok(())
     }
 
     fn owner(&self) -> Result<usize> {

@@ -408,7 +408,12 @@ fn run_sabotage(rules: &[String], bounds: Bounds) -> Result<ExitCode> {
     let dir = folder(None, "teeth")?;
     let mut all_caught = true;
     for sabotage in teeth::chosen(rules)? {
-        all_caught &= teeth::try_out(sabotage, bounds, &dir)? == Detection::Caught;
+        all_caught &= match teeth::try_out(sabotage, bounds, &dir)? {
+            Detection::Caught => true,
+            Detection::Missed => false,
+            // As with scenarios, a rule that was asked for by name must run.
+            Detection::Skipped => rules.is_empty(),
+        };
     }
     Ok(if all_caught { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }

@@ -267,6 +267,10 @@ pub enum Step {
     /// Reinstalls a host named in an earlier `outside` step and joins it to the pool again, unless it has come back by
     /// itself.
     Rejoin(Role),
+    /// Exports the volume of stamped blocks from a host, and connects to it.
+    Export(Role),
+    /// Writes this block through the last `export`. The write may remain unanswered.
+    Write(u64),
     /// Joins all spare machines concurrently.
     Join {},
     /// Simulates an operator mistake and the recovery from it.

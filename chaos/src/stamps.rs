@@ -60,17 +60,12 @@ impl<'a> Stamps<'a> {
     /// Creates the volume and exports it over NBD, occasionally switching to another host.
     pub fn serve(&self) {
         let mut random = StdRng::seed_from_u64(self.seed ^ 0x57A1);
-        let replicas = self.pool.hosts().len().min(3).to_string();
         pace::every(MOVE_EVERY, self.stop, || {
             let host = self.pool.host(random.random_range(0..self.pool.hosts().len())).name();
             let moves = random.random_bool(0.4);
             if !moves && self.served.lock().is_ok_and(|served| served.is_some()) {
                 return;
             }
-            // Ignore errors: the volume may already exist or be impossible to create now, and there may be no export to
-            // stop.
-            self.pool.poolctl(&["volume", "create", VOLUME, "--size", "1MiB", "--replicas", &replicas]).ok();
-            self.pool.poolctl(&["volume", "nbd", VOLUME, "--stop"]).ok();
             let socket = serve(self.pool, host).ok();
             if let Ok(mut served) = self.served.lock() {
                 *served = socket;
@@ -94,45 +89,56 @@ impl<'a> Stamps<'a> {
                 next += 1;
                 // Stamp the block with a unique, non-zero value made of the client id and a counter; 0 marks a block
                 // that was never written.
-                self.write(open, client, block, (client + 1) << 32 | next)
+                write(self.recorder, open, client, block, (client + 1) << 32 | next)
             } else {
-                self.read(open, client, block)
+                read(self.recorder, open, client, block)
             };
             if !is_well {
                 export = None;
             }
         });
     }
-
-    fn write(&self, export: &mut Export, client: u64, block: u64, stamp: u64) -> bool {
-        let from_ms = self.recorder.now_ms();
-        let is_done = export.write(block * BLOCK_BYTES as u64, &content(stamp)).is_ok();
-        let call = if is_done { BlockCall::Wrote { stamp } } else { BlockCall::MayHaveWritten { stamp } };
-        self.record(client, block, from_ms, call);
-        is_done
-    }
-
-    fn read(&self, export: &mut Export, client: u64, block: u64) -> bool {
-        let (from_ms, mut data) = (self.recorder.now_ms(), vec![0; BLOCK_BYTES]);
-        if export.read(block * BLOCK_BYTES as u64, &mut data).is_err() {
-            return false;
-        }
-        self.record(client, block, from_ms, seen_in(&data));
-        true
-    }
-
-    fn record(&self, client: u64, block: u64, from_ms: u64, call: BlockCall) {
-        self.recorder.add(Seen::Block { volume: VOLUME.to_owned(), block, client, from_ms, call });
-    }
 }
 
-/// Serves the test volume over NBD from `host`, and returns the path of the NBD socket.
+/// Writes a stamp, records the call, and returns whether it was acknowledged.
+pub(crate) fn write(recorder: &Recorder, export: &mut Export, client: u64, block: u64, stamp: u64) -> bool {
+    let from_ms = recorder.now_ms();
+    let is_done = export.write(block * BLOCK_BYTES as u64, &content(stamp)).is_ok();
+    let call = if is_done { BlockCall::Wrote { stamp } } else { BlockCall::MayHaveWritten { stamp } };
+    record(recorder, client, block, from_ms, call);
+    is_done
+}
+
+fn read(recorder: &Recorder, export: &mut Export, client: u64, block: u64) -> bool {
+    let (from_ms, mut data) = (recorder.now_ms(), vec![0; BLOCK_BYTES]);
+    if export.read(block * BLOCK_BYTES as u64, &mut data).is_err() {
+        return false;
+    }
+    record(recorder, client, block, from_ms, seen_in(&data));
+    true
+}
+
+fn record(recorder: &Recorder, client: u64, block: u64, from_ms: u64, call: BlockCall) {
+    recorder.add(Seen::Block { volume: VOLUME.to_owned(), block, client, from_ms, call });
+}
+
+/// Creates the volume if necessary, moves its NBD export to `host`, and returns the path of the NBD socket.
 fn serve(pool: &Pool, host: &str) -> Result<PathBuf> {
+    let replicas = pool.hosts().len().min(3).to_string();
+    // Ignore errors: the volume may already exist or be impossible to create now, and there may be no export to
+    // stop.
+    pool.poolctl(&["volume", "create", VOLUME, "--size", "1MiB", "--replicas", &replicas]).ok();
+    pool.poolctl(&["volume", "nbd", VOLUME, "--stop"]).ok();
     let uri = pool.serve_nbd(VOLUME, host)?;
     socket_of(&uri).map(ToOwned::to_owned)
 }
 
-/// Reads every block of the test volume once more after the pool has healed, then stops serving it over NBD.
+/// Moves the export to `host`, and connects to it.
+pub(crate) fn open_at(pool: &Pool, host: &str) -> Result<Export> {
+    Export::open(&serve(pool, host)?, VOLUME)
+}
+
+/// Reads every block from every replica after the pool has healed, then stops the export.
 ///
 /// # Errors
 /// Fails if the volume can't be served or read, which means that acknowledged writes are unavailable.
@@ -140,17 +146,23 @@ pub fn read_back(pool: &Pool, recorder: &Recorder) -> Result<()> {
     if !pool.items(&["volume", "list"])?.iter().any(|volume| volume["name"] == VOLUME) {
         return Ok(());
     }
-    let stop = AtomicBool::new(false);
-    let stamps = Stamps::new(pool, recorder, &stop, 0);
-    wait_until(SERVED_DEADLINE, "the stamped volume is served and read", || {
-        pool.poolctl(&["volume", "nbd", VOLUME, "--stop"])?;
-        let socket = serve(pool, pool.host(0).name())?;
-        let mut export = Export::open(&socket, VOLUME)?;
-        for block in 0..BLOCKS {
-            ensure!(stamps.read(&mut export, u64::MAX, block), "block {block} is not read");
-        }
-        Ok(Some(()))
+    let hosts = wait_until(SERVED_DEADLINE, "the stamped volume is healthy", || {
+        let volume = pool.json(&["volume", "show", VOLUME])?;
+        ensure!(volume["health"] == "healthy", "{volume}");
+        let replicas = volume["replicas"].as_array().into_iter().flatten();
+        Ok(Some(Vec::from_iter(replicas.filter_map(|it| it["host"].as_str().map(str::to_owned)))))
     })?;
+    // An export reads from its local replica. The first one is read twice, because an unanswered write on the others
+    // would otherwise pass for one that took effect late.
+    for host in hosts.iter().chain(hosts.first()) {
+        wait_until(SERVED_DEADLINE, &format!("the stamped volume is read at {host}"), || {
+            let mut export = open_at(pool, host)?;
+            for block in 0..BLOCKS {
+                ensure!(read(recorder, &mut export, u64::MAX, block), "block {block} is not read");
+            }
+            Ok(Some(()))
+        })?;
+    }
     pool.json(&["volume", "nbd", VOLUME, "--stop"]).map(drop)
 }
 

@@ -44,9 +44,9 @@ fn aimed_at(sabotage: Sabotage) -> Option<&'static str> {
         Sabotage::LeaveWithoutCommit => Some("owner-in-minority"),
         Sabotage::EpochUnchecked => Some("confirmed-dead-and-alive"),
         Sabotage::PromiseNotSynced => Some("promise-after-power-cut"),
+        Sabotage::DivergentTailKept => Some("divergent-block"),
+        Sabotage::LeaseIgnored => Some("owner-cut-off"),
         Sabotage::ResumeBeforeCommit
-        | Sabotage::DivergentTailKept
-        | Sabotage::LeaseIgnored
         | Sabotage::DirtyBitsLost
         | Sabotage::AcknowledgedEarly
         | Sabotage::IdentityLost
@@ -62,6 +62,8 @@ pub enum Detection {
     Caught,
     /// All chaos campaigns passed with the safety rule disabled, so the checkers missed its violation.
     Missed,
+    /// The rule belongs to the built-in VMM, which needs KVM.
+    Skipped,
 }
 
 /// Returns the named rules, or all rules if `names` is empty.
@@ -90,6 +92,10 @@ pub fn chosen(names: &[String]) -> Result<Vec<Sabotage>> {
 /// Fails if a campaign can't be run.
 pub fn try_out(sabotage: Sabotage, bounds: Bounds, dir: &Path) -> Result<Detection> {
     let mut out = std::io::stdout();
+    if let (Sabotage::DirtyBitsLost, Some(why)) = (sabotage, tests::kvm_is_missing()) {
+        writeln!(out, "| {} | – | skipped | {why} |", sabotage.name())?;
+        return Ok(Detection::Skipped);
+    }
     for number in 0..bounds.campaigns {
         let seed = bounds.seed.wrapping_add(number.into());
         let dir = dir.join(format!("{}-{seed}", sabotage.name()));
