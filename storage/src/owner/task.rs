@@ -45,6 +45,7 @@ pub enum Message {
         start: ActivationStart,
         answer: Answer<Sequence, ActivateError>,
     },
+    ProlongActivation,
     Update {
         config: VolumeConfig,
     },
@@ -258,6 +259,7 @@ impl VolumeTask {
             Message::Drain { answer } => (Command::Drain, Waiter::Drain(answer), None),
             Message::HandOver { answer } => (Command::HandOver, Waiter::HandOver(answer), None),
             Message::Update { config } => return self.input(Command::Update { config }, None),
+            Message::ProlongActivation => return self.input(Command::ProlongActivation, None),
             Message::Resume => return self.input(Command::Resume, None),
             Message::Close { .. } | Message::Unreadable { .. } | Message::RenewLease { .. } => {
                 unreachable!("the caller handles these")

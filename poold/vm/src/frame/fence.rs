@@ -56,6 +56,7 @@ struct Extension {
 pub struct Fence {
     /// Length of a whole lease, or 0 while no daemon has named it.
     lease_ms: Arc<AtomicU64>,
+    offered_ns: Arc<AtomicU64>,
     extensions: Sender<Extension>,
     state: watch::Receiver<LeaseState>,
     deadline_ns: Arc<AtomicU64>,
@@ -83,7 +84,14 @@ impl Fence {
             fenced_revision: fenced_revision.clone(),
         };
         thread::Builder::new().name("fence".to_owned()).spawn(move || thread.run(&inbox))?;
-        Ok(Self { extensions, lease_ms: Arc::default(), state, deadline_ns, fenced_revision })
+        Ok(Self {
+            extensions,
+            lease_ms: Arc::default(),
+            offered_ns: Arc::default(),
+            state,
+            deadline_ns,
+            fenced_revision,
+        })
     }
 
     /// Returns the shared lease deadline in nanoseconds of CLOCK_BOOTTIME, which the vCPU loops check before entering
@@ -118,8 +126,14 @@ impl Fence {
         deadline.0.saturating_sub(now.0) / 1_000_000 < lease_ms - patience_ms
     }
 
+    /// Returns the latest deadline that was offered, even if the workload needs no lease.
+    pub fn offered(&self) -> BootTime {
+        BootTime(self.offered_ns.load(Ordering::Relaxed))
+    }
+
     /// Forwards a lease deadline to the fence thread.
     pub fn extend(&self, deadline: BootTime, lease_ms: u64, placement: Placement, fencing: Fencing) {
+        self.offered_ns.fetch_max(deadline.0, Ordering::Relaxed);
         self.lease_ms.store(lease_ms, Ordering::Relaxed);
         // Ignore the result: the receiving fence thread lives as long as the process, so the send can't fail before
         // exit.

@@ -24,6 +24,12 @@ impl VolumeSet {
         self.disks.iter().for_each(|disk| _ = disk.requests.is_held.send_replace(false));
     }
 
+    pub async fn prolong_activation(&self) {
+        for disk in &self.disks {
+            disk.handle.prolong_activation().await;
+        }
+    }
+
     /// Returns the last acknowledged write of each volume.
     pub fn acknowledged(&self) -> LastSequences {
         self.disks.iter().map(|disk| (disk.attachment.volume, disk.handle.status().acknowledged)).collect()

@@ -51,6 +51,7 @@ pub struct Activation {
     pub(super) view: VolumeView,
     start: ActivationStart,
     begun: Duration,
+    deadline: Duration,
     phase: Phase,
     /// Replicas that proved unusable during activation and must be removed from the in-sync set.
     unusable: BTreeSet<StoreId>,
@@ -137,6 +138,7 @@ impl Owner {
             view,
             start,
             begun: self.now,
+            deadline: self.now + ACTIVATION_TIMEOUT,
             phase: Phase::Gathering,
             unusable: BTreeSet::new(),
             was_never_active: false,
@@ -158,6 +160,12 @@ impl Owner {
         activation.was_never_active |= is_member && before < never;
     }
 
+    pub(super) fn prolong_activation(&mut self) {
+        if let State::Activating(activation) = &mut self.state {
+            activation.deadline = self.now + ACTIVATION_TIMEOUT;
+        }
+    }
+
     pub(super) fn fail_activation(&mut self, error: ActivateError) {
         if let State::Activating(activation) = &self.state {
             let id = activation.id;
@@ -169,7 +177,7 @@ impl Owner {
 
     pub(super) fn advance_activation(&mut self) {
         let State::Activating(activation) = &self.state else { return };
-        if self.now >= activation.begun + ACTIVATION_TIMEOUT {
+        if self.now >= activation.deadline {
             let cause = self.why_not_active();
             return self.fail_activation(ActivateError::Unreachable { cause });
         }

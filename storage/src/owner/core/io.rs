@@ -37,6 +37,8 @@ pub enum Input {
 pub enum Command {
     /// Makes this owner take over the volume at the epoch in `config`. Answered by `Activated`.
     Activate { config: VolumeConfig, start: ActivationStart },
+    /// Restarts the time limit of an activation in progress. Has no reply.
+    ProlongActivation,
     /// Updates the replicas or their addresses within the same epoch. Has no reply.
     Update { config: VolumeConfig },
     /// Reads blocks of the live volume or a snapshot, at most as many as fit into one protocol frame. Answered by

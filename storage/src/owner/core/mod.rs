@@ -160,6 +160,7 @@ impl Owner {
     fn command(&mut self, id: CommandId, command: Command) {
         match command {
             Command::Activate { config, start } => self.activate(id, config, start),
+            Command::ProlongActivation => self.prolong_activation(),
             Command::Update { config } => {
                 let is_over = matches!(self.state, State::Fenced(_) | State::Closed);
                 // Ignore a configuration update that is meant for another epoch's owner, or that arrives after fencing

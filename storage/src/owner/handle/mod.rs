@@ -100,6 +100,11 @@ impl VolumeHandle {
         self.ask(ActivateError::Closed, |answer| Message::Activate { config, start, answer }).await
     }
 
+    /// Restarts the time limit of an activation, if one is in progress.
+    pub async fn prolong_activation(&self) {
+        let _ = self.messages.send(Message::ProlongActivation).await;
+    }
+
     /// Updates the replicas, their addresses or the volume's size within the same epoch.
     pub async fn update(&self, config: VolumeConfig) {
         self.size.fetch_max(config.size.0, Ordering::Relaxed);

@@ -6,6 +6,7 @@
 //! The target stays in the phase `Incoming` until its volumes are active, although the guest runs.
 
 use super::{
+    activation::outlast_outage,
     role::{MigrationRole, OperatorPause, Stage},
     target::resume_guest,
 };
@@ -130,9 +131,10 @@ impl Process {
         activation: impl Future<Output = Result<(), DiskError>> + Send + 'static,
     ) {
         let Some(vm) = &self.vm else { return };
-        let (gate, volumes) = (vm.gate.clone(), vm.volumes.clone());
+        let (gate, fence, volumes) = (vm.gate.clone(), vm.fence.clone(), vm.volumes.clone());
         self.spawn(async move {
-            let activated = activation.await.map_err(|error| error.to_string());
+            let activated =
+                outlast_outage(&fence, &volumes, activation).await.map_err(|error| error.to_string());
             if activated.is_err()
                 && let Err(error) = with_gate(&gate, |gate| gate.hold(Hold::Shutdown)).await
             {

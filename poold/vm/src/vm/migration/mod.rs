@@ -1,5 +1,6 @@
 //! Both ends of a live migration.
 
+mod activation;
 mod handover;
 mod paths;
 mod reclaim;

@@ -7,13 +7,12 @@
 //! Invariant: the VM resumes only after every volume has been taken back at its new epoch. From then on no replica
 //! admits the target, so the target's copy of the VM can never run.
 
+use super::activation::outlast_outage;
 use super::role::{MigrationRole, Outgoing, failed};
 use crate::frame::Run as _;
 use crate::request::{Refusal, Reply, check};
 use crate::vm::machine::attachments;
 use crate::vm::{Event, Process};
-use crate::volumes::{LastSequences, VolumeSet};
-use migrate::SourceHandle;
 use proto::{Epoch, ProcessPhase, v1};
 
 impl Process {
@@ -23,7 +22,7 @@ impl Process {
         }
         match self.begin_taking_back(request) {
             Ok(None) => self.answer(reply, Ok(())),
-            Ok(Some((volumes, last, handle))) => {
+            Ok(Some(resume)) => {
                 tracing::info!(
                     migration = request.migration_id,
                     epoch = request.epoch,
@@ -33,20 +32,18 @@ impl Process {
                     outgoing.taking_back = Some(vec![reply]);
                 }
                 let epoch = Epoch(request.epoch);
-                self.spawn(async move {
-                    Event::TakenBack(resume_here(volumes, last, handle).await.map(|()| epoch))
-                });
+                self.spawn(async move { Event::TakenBack(resume.await.map(|()| epoch)) });
             }
             Err(refusal) => self.answer(reply, Err(refusal)),
         }
     }
 
-    /// Validates a `TakeBack` request and returns what the source needs to resume the VM, or `None` if it has already
+    /// Validates a `TakeBack` request and returns the future that resumes the VM, or `None` if the source has already
     /// taken the VM back.
     fn begin_taking_back(
         &mut self,
         request: &v1::TakeBackRequest,
-    ) -> Result<Option<(VolumeSet, LastSequences, SourceHandle)>, Refusal> {
+    ) -> Result<Option<impl Future<Output = Result<(), Refusal>> + use<>>, Refusal> {
         let migration = request.migration_id;
         let unknown = Refusal::UnknownMigration { migration };
         let Some(MigrationRole::Outgoing(outgoing)) = &self.part else { return Err(unknown) };
@@ -66,7 +63,12 @@ impl Process {
         let attachments = attachments(&request.volumes)?;
         vm.forget_freed(&attachments);
         vm.volumes = vm.volumes.with_attachments(attachments)?;
-        Ok(Some((vm.volumes.clone(), last, handle)))
+        let (fence, volumes) = (vm.fence.clone(), vm.volumes.clone());
+        Ok(Some(async move {
+            let activated = outlast_outage(&fence, &volumes, volumes.take_back(&last)).await;
+            activated.map_err(|error| failed("TakeBack", &error))?;
+            handle.reclaimed().await.map_err(|error| failed("TakeBack", &error))
+        }))
     }
 
     pub(crate) fn taken_back(&mut self, taken: Result<Epoch, Refusal>) {
@@ -89,9 +91,4 @@ impl Process {
         };
         self.answer_all(waiting, &done);
     }
-}
-
-async fn resume_here(volumes: VolumeSet, last: LastSequences, handle: SourceHandle) -> Result<(), Refusal> {
-    volumes.take_back(&last).await.map_err(|error| failed("TakeBack", &error))?;
-    handle.reclaimed().await.map_err(|error| failed("TakeBack", &error))
 }

@@ -8,6 +8,7 @@
 //! ```
 //! Invariant: no volume is accessed and no vCPU runs before the committed outcome or a [handover](super::handover).
 
+use super::activation::outlast_outage;
 use super::role::{Incoming, MigrationRole, OperatorPause, Stage, failed};
 use crate::engine::{Engine, arrival};
 use crate::frame::Run as _;
@@ -241,9 +242,11 @@ impl Process {
             self.activate_under_guest(activation);
             return Ok(());
         }
+        let (fence, volumes) = (vm.fence.clone(), vm.volumes.clone());
         self.spawn(async move {
             let begun = Instant::now();
-            Event::Activated(match activation.await {
+            let activated = outlast_outage(&fence, &volumes, activation).await;
+            Event::Activated(match activated {
                 Ok(()) => resume_guest(gate, pause, handle, begun.elapsed()).await,
                 Err(error) => Err(error.to_string()),
             })

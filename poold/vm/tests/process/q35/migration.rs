@@ -357,3 +357,37 @@ async fn a_guest_that_outruns_the_link_is_throttled_and_must_finish_moves_it() {
     assert_eq!(guest.migrate(slow).await.rounds, 2);
     guest.assert_intact().await;
 }
+
+/// Commits a migration whose target reaches no replica for longer than the 30 s of an activation, and returns the
+/// target's answer.
+async fn migrate_into_outage(renews_lease: bool) -> Result<(), tonic::Status> {
+    let mut guest = Guest::boot(PROBE, LONG).await;
+    let (socket, hidden) = (guest.host.path("run/replica.sock"), guest.host.path("hidden.sock"));
+    std::fs::rename(&socket, &hidden).unwrap();
+    let target = guest.start(|_| {}).await;
+    let mut client = target.client.clone();
+    guest.propose().await;
+    guest.host.next_epoch();
+    let mut arrival = Box::pin(client.migration_outcome(guest.outcome(true)));
+    for _ in 0..40 {
+        if let Ok(early) = tokio::time::timeout(Duration::from_secs(1), &mut arrival).await {
+            return Err(early.unwrap_err());
+        }
+        if renews_lease {
+            target.extend_lease(LONG, true).await;
+        }
+    }
+    std::fs::rename(&hidden, &socket).unwrap();
+    arrival.await?;
+    guest.process = target;
+    guest.assert_intact().await;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "waits for the timeout of 30 s: `cargo xtask test --long`"]
+async fn a_target_gives_up_on_its_replicas_only_while_its_lease_is_renewed() {
+    let (connected, cut_off) = tokio::join!(migrate_into_outage(true), migrate_into_outage(false));
+    assert!(connected.unwrap_err().message().contains("no in-sync replica can be reached"));
+    cut_off.unwrap();
+}
