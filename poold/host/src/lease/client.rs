@@ -94,12 +94,18 @@ async fn renew_task(
     let mut lease = HostLease::new(&timing);
     let mut ticks = PollTimer::every(Duration::from_millis(timing.lease_renew_ms));
     let (answers, mut answered) = mpsc::channel(RENEWALS_MAX);
+    let mut refusals = 0_u64;
     loop {
         let retry = lease.retry_ns(boottime_ns()).map_or(Duration::MAX, Duration::from_nanos);
         tokio::select! {
         Some((sent_ns, LeaseGrant { ttl_ms, lease_ms })) = answered.recv() => {
+            refusals += u64::from(ttl_ms == 0);
             // An answer that has expired may predate a change of the recovery time.
             if ttl_ms.saturating_mul(1_000_000) > boottime_ns().saturating_sub(sent_ns) {
+                if (1..boottime_ns()).contains(&lease.deadline_ns()) {
+                    tracing::info!(refusals, "the expired lease is renewed");
+                }
+                refusals = 0;
                 lease.set_length(lease_ms);
                 lease.handle(boottime_ns(), HostLeaseEvent::Answered { sent_ns, ttl_ms });
                 client.lease.send_replace(Lease { deadline_ns: lease.deadline_ns(), length_ms: lease_ms });

@@ -4,10 +4,10 @@
 //! to a renewal.
 
 use super::clocks::Clocks;
+use super::decisions::{self, Decision};
 use pool_state::lease::GuestRenewal;
 use pool_state::{
-    Command, PoolState,
-    command::HostCommand,
+    PoolState,
     features::Feature,
     lease::{LeaseCommand, LeaseEvent, LeaseTable},
     planner::{self, LeaderView},
@@ -29,9 +29,6 @@ use tokio::time::{Instant, sleep_until};
 /// Capacity of the renewal queue: several renewals for each host of the largest pool.
 const RENEWAL_QUEUE_LEN: usize = 256;
 
-/// Capacity of the queue of lease table decisions to propose: two for each host of the largest pool.
-const DECISION_QUEUE_LEN: usize = 128;
-
 /// Interval between planner runs while the state does not change. Bounds how late deadlines and back-offs are noticed.
 const PLAN_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -44,25 +41,6 @@ const TICKS_PER_RENEWAL: u32 = 10;
 
 /// Minimum tick interval of the lease table, which matters when tests scale the timings down.
 const TICK_MIN: Duration = Duration::from_millis(20);
-
-/// A command from the lease table, with the Raft term in which this host decided it as leader.
-struct Decision {
-    term: u64,
-    command: Command,
-}
-
-impl Decision {
-    /// Returns whether this lease decision repeats an earlier one. `HostSilent` commands for the same host count as
-    /// equal, even if they give different durations.
-    fn repeats(&self, earlier: &Self) -> bool {
-        let silent_host = |decision: &Self| match decision.command {
-            Command::Host(HostCommand::HostSilent { host, .. }) => Some(host),
-            _ => None,
-        };
-        let is_same_silence = silent_host(self).is_some() && silent_host(self) == silent_host(earlier);
-        self.term == earlier.term && (self.command == earlier.command || is_same_silence)
-    }
-}
 
 #[derive(Clone, Copy)]
 enum Holder {
@@ -145,7 +123,7 @@ fn now_ms() -> u64 {
 
 /// Runs the lease table and the planner until the node stops.
 pub async fn run_leader(context: NodeContext, queue: LeaderQueue) {
-    let (decisions, decided) = mpsc::channel(DECISION_QUEUE_LEN);
+    let (decisions, decided) = mpsc::channel(decisions::QUEUE_LEN);
     let heard = queue.heard.subscribe();
     tokio::join!(table_task(&context, queue, decisions), propose_task(&context, decided, heard));
 }
@@ -320,18 +298,6 @@ async fn next_plan(consensus: &Consensus, is_calm: bool, heard: &mut watch::Rece
     }
 }
 
-/// Empties the queue and returns each decision once, in order. The lease table repeats a decision at every tick until
-/// it is committed, so slow commits would otherwise keep the queue full of repetitions.
-fn distinct_decisions(first: Decision, queue: &mut mpsc::Receiver<Decision>) -> Vec<Decision> {
-    let mut distinct = vec![first];
-    for next in std::iter::from_fn(|| queue.try_recv().ok()).take(DECISION_QUEUE_LEN) {
-        if !distinct.iter().any(|earlier| next.repeats(earlier)) {
-            distinct.push(next);
-        }
-    }
-    distinct
-}
-
 async fn propose_task(
     context: &NodeContext,
     mut decided: mpsc::Receiver<Decision>,
@@ -343,9 +309,9 @@ async fn propose_task(
         let mut is_unchanged = false;
         tokio::select! {
             Some(first) = decided.recv() => {
-                for Decision { term, command } in distinct_decisions(first, &mut decided) {
-                    context.report_as_leader(term, command).await;
-                }
+                let silent = || context.consensus.local().silences.iter().map(|(host, _)| *host).collect();
+                let propose = |term, command| context.report_as_leader(term, command);
+                decisions::propose_all(&decisions::distinct(first, &mut decided), silent, propose).await;
                 continue;
             }
             changed = changes.changed() => if changed.is_err() { return },
@@ -370,25 +336,5 @@ async fn propose_task(
         // The planner has validated the commands in this order.
         futures::future::join_all(plan.into_iter().map(|command| context.report_as_leader(term, command)))
             .await;
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn decisions_that_pile_up_during_a_slow_commit_are_proposed_once() {
-        let lost = |host| Command::from(HostCommand::HostLost { host: HostId(host) });
-        let silent = |silent_ms| Command::from(HostCommand::HostSilent { host: HostId(3), silent_ms });
-        let (sender, mut queue) = mpsc::channel(DECISION_QUEUE_LEN);
-        for command in (1..=40).flat_map(|tick| [lost(1), lost(2), silent(tick)]) {
-            assert!(sender.try_send(Decision { term: 1, command }).is_ok());
-        }
-        assert!(sender.try_send(Decision { term: 2, command: lost(1) }).is_ok());
-        let distinct = distinct_decisions(Decision { term: 1, command: lost(1) }, &mut queue);
-        let proposed: Vec<_> = distinct.into_iter().map(|it| (it.term, it.command)).collect();
-        assert_eq!(proposed, [(1, lost(1)), (1, lost(2)), (1, silent(1)), (2, lost(1))]);
-        assert!(queue.is_empty());
     }
 }

@@ -8,6 +8,7 @@
 //! ```
 //! - [`client`]: renews this host's lease and forwards its deadline to the VM processes.
 //! - [`clocks`]: agreement on wall-clock time, piggybacked on lease renewals.
+//! - [`decisions`]: batches the leader's proposals.
 //! - [`fencing`]: turns fencing off and on with the pool's recovery.
 //! - [`leader`]: the Raft leader's side: granting leases, failure detection and planning.
 //! - [`service`]: gRPC `LeaseService`.
@@ -19,6 +20,7 @@
 
 mod client;
 mod clocks;
+mod decisions;
 mod fencing;
 mod held;
 mod leader;
