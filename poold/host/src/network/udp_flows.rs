@@ -27,6 +27,8 @@ pub struct UdpFlows {
     record: PathBuf,
     /// The content of `record`.
     recorded: Vec<Target>,
+    /// Whether the last write of `record` failed.
+    has_failed: bool,
     current: Vec<Target>,
     ended: Vec<(Target, Instant)>,
     /// Whether the connection table agrees with `current`. That is unknown after a daemon restart.
@@ -39,7 +41,14 @@ impl UdpFlows {
         let record = folder.join(RECORD);
         let current: Vec<_> =
             serde_json::from_slice(&std::fs::read(&record).unwrap_or_default()).unwrap_or_default();
-        Self { record, recorded: current.clone(), current, ended: Vec::new(), is_clean: false }
+        Self {
+            record,
+            recorded: current.clone(),
+            has_failed: false,
+            current,
+            ended: Vec::new(),
+            is_clean: false,
+        }
     }
 
     /// Makes the next [`Self::set`] write the record again, after its folder was emptied.
@@ -61,10 +70,12 @@ impl UdpFlows {
             return;
         }
         match write_private(&self.record, serde_json::json!(all).to_string().as_bytes()) {
-            Ok(()) => self.recorded = all,
+            Ok(()) => (self.recorded, self.has_failed) = (all, false),
             // A full disk must not keep the rules from being loaded.
+            Err(_) if self.has_failed => {}
             Err(error) => {
-                tracing::warn!(%error, file = %self.record.display(), "can't record the UDP forwards")
+                self.has_failed = true;
+                tracing::warn!(%error, file = %self.record.display(), "can't record the UDP forwards");
             }
         }
     }
