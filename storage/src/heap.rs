@@ -22,7 +22,7 @@ const MMAP_THRESHOLD_BYTES: c_int = 512 << 10;
 const BULK_TRIM_THRESHOLD_BYTES: c_int = 64 << 20;
 const BULK_MMAP_THRESHOLD_BYTES: c_int = 4 << 20;
 
-/// Long enough that refilling the released pages costs a busy data path next to nothing.
+/// A trim holds the locks of the arenas, and the released pages must be faulted in again, so it is kept rare.
 pub const TRIM_INTERVAL: Duration = Duration::from_secs(30);
 
 static BULK_TRANSFERS: Mutex<usize> = Mutex::new(0);
