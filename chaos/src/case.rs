@@ -258,9 +258,7 @@ impl<'a> Case<'a> {
 
     /// Returns the indexes of the hosts that have a replica of the volume.
     fn hosts_of_replicas(&self) -> Result<BTreeSet<usize>> {
-        let replicas = self.replicas()?;
-        let names = replicas.iter().filter_map(|replica| replica["host"].as_str());
-        names.map(|name| Ok(self.pool.host_named(name)?.index())).collect()
+        Ok(self.pool.replica_hosts(VOLUME)?.iter().map(|host| host.index()).collect())
     }
 
     fn migrate(&mut self, bandwidth: Option<&str>) -> Result<()> {

@@ -149,12 +149,11 @@ pub fn read_back(pool: &Pool, recorder: &Recorder) -> Result<()> {
     let hosts = wait_until(SERVED_DEADLINE, "the stamped volume is healthy", || {
         let volume = pool.json(&["volume", "show", VOLUME])?;
         ensure!(volume["health"] == "healthy", "{volume}");
-        let replicas = volume["replicas"].as_array().into_iter().flatten();
-        Ok(Some(Vec::from_iter(replicas.filter_map(|it| it["host"].as_str().map(str::to_owned)))))
+        pool.replica_hosts(VOLUME).map(Some)
     })?;
     // An export reads from its local replica. The first one is read twice, because an unanswered write on the others
     // would otherwise pass for one that took effect late.
-    for host in hosts.iter().chain(hosts.first()) {
+    for host in hosts.iter().chain(hosts.first()).map(|host| host.name()) {
         wait_until(SERVED_DEADLINE, &format!("the stamped volume is read at {host}"), || {
             let mut export = open_at(pool, host)?;
             for block in 0..BLOCKS {

@@ -137,6 +137,17 @@ impl Pool {
         })
     }
 
+    /// Returns the hosts that have a replica of a volume.
+    ///
+    /// # Errors
+    /// Fails if the volume is unknown or has no replica.
+    pub fn replica_hosts(&self, volume: &str) -> Result<Vec<&crate::Host>> {
+        let shown = self.json(&["volume", "show", volume])?;
+        let replicas = shown["replicas"].as_array().filter(|it| !it.is_empty());
+        let replicas = replicas.with_context(|| format!("{volume} has no replica"))?;
+        replicas.iter().map(|it| self.host_named(it["host"].as_str().unwrap_or_default())).collect()
+    }
+
     /// Creates a VM that boots the probe guest.
     ///
     /// # Errors
