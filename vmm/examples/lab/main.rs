@@ -9,7 +9,6 @@ mod bench;
 mod bus;
 mod container;
 mod debian;
-mod first_boot;
 mod guest;
 mod hotplug;
 mod linux;
@@ -36,7 +35,6 @@ fn main() -> Result<()> {
         "bus" => bus::run()?,
         "container" => container::run()?,
         "debian" => debian::run()?,
-        "first-boot" => first_boot::run()?,
         "bench" => bench::run()?,
         "plug" => hotplug::run()?,
         "hops" => migrations::run(number(2)?)?,

@@ -7,13 +7,8 @@ use vmm::virtio::SeedState;
 
 /// Builds a seed disk for a guest with this name.
 pub fn disk(name: &str) -> vmm::Seed {
-    with_user_data(name, "")
-}
-
-/// Builds a seed disk with cloud-init user data.
-pub fn with_user_data(name: &str, user_data: &str) -> vmm::Seed {
     let (instance_id, host_name) = (name.to_owned(), name.to_owned());
-    let seed = Seed { instance_id, host_name, user_data: user_data.into(), ..Seed::default() };
+    let seed = Seed { instance_id, host_name, ..Seed::default() };
     let image = seed.image();
     let parts = image.extents.into_iter().map(|part| (part.offset, part.data));
     let disk = SeedState::new(image.bytes, image.settings_offset, parts);

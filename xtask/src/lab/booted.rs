@@ -1,65 +1,47 @@
-//! Caches the cloud image after its first boot. Scenarios start from it, because cloud-init's first-boot setup takes
-//! minutes under emulation.
+//! Caches the cloud image after its first boot, which saves its scenario the slowest part of cloud-init's work.
 //!
-//! ```text
-//!  the cloud image ──copy──▶ a lab machine that persists writes to it: `first-boot` ──▶ cached as `booted`
-//! ```
+//! That boot runs in QEMU outside the lab, with one level of emulation. The scenario `life` tests first boots on the VMM.
 
 use super::cloud::Cloud;
-use super::qemu::{self, Ending, LabMachine};
-use super::scenarios;
+use super::qemu;
 use crate::build;
-use anyhow::{Result, bail};
+use anyhow::{Context as _, Result, ensure};
+use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::time::Duration;
 use tests::artefact_cache::CacheEntry;
 
-/// Name of the lab scenario that boots the cloud image for the first time, and name of the lab disk with that image.
-const FIRST_BOOT: &str = "first-boot";
-const DISK: &str = "cloud";
+const TIMEOUT: Duration = Duration::from_secs(1500);
 
-/// Source code of the first-boot scenario. It is part of the cache key, so changing it rebuilds the booted image.
-const RECIPE: &str = include_str!("../../../vmm/examples/lab/first_boot.rs");
+/// The guest powers off after all other steps of cloud-init. The timeout lets cloud-init finish its writes.
+const SEED: [(&str, &str); 3] = [
+    ("meta-data", "instance-id: first-boot\n"),
+    ("network-config", "config: disabled\n"),
+    ("user-data", "#cloud-config\npower_state: {mode: poweroff, timeout: 600}\n"),
+];
 
-/// Maximum number of starts of the lab machine, which crashes occasionally.
-const STARTS_MAX: u32 = 2;
+const MACHINE: &str = "-accel tcg -m 768 -nodefaults -no-user-config -no-reboot -display none -serial file:console.log \
+     -drive if=virtio,format=raw,cache=unsafe,file=disk -drive if=virtio,driver=vvfat,readonly=on,label=CIDATA,dir=seed";
 
-/// Returns the path of a cloud image that has completed its first boot, creating it in `cache` if necessary. That boot
-/// runs in `lab`, which must contain all programs; the disks configured in `lab` are ignored.
-pub fn make(cache: &Path, cloud: &Cloud, scratch: &Path, lab: &LabMachine<'_>) -> Result<PathBuf> {
-    let image = cloud.ext4();
-    let made = CacheEntry::of("booted", &(&image, RECIPE)).make(cache, |folder| {
-        println!("Booting the cloud image for the first time (once, takes several minutes) …");
-        let disk = folder.join("disk");
-        for _ in 0..STARTS_MAX {
-            build::run(Command::new("cp").arg("--sparse=always").arg(&image).arg(&disk))?;
-            let disks = [("scratch", scratch.to_owned()), (DISK, disk.clone())];
-            if boot(&LabMachine { disks: &disks, persistent_disk: Some(DISK), ..*lab })? {
-                return Ok(());
-            }
-        }
-        bail!("the lab machine died {STARTS_MAX} times during the first boot of the cloud image")
+/// Returns the path of a cloud image that has completed its first boot, creating it in `cache` if necessary.
+pub fn make(cache: &Path, cloud: &Cloud) -> Result<PathBuf> {
+    let image = cloud.with_grub(cache)?;
+    let made = CacheEntry::of("booted", &(&image, SEED, MACHINE)).make(cache, |folder| {
+        println!("Booting the cloud image for the first time (once, a few minutes) …");
+        build::run(Command::new("cp").arg("--sparse=always").arg(&image).arg(folder.join("disk")))?;
+        fs::create_dir(folder.join("seed"))?;
+        SEED.iter().try_for_each(|(name, text)| fs::write(folder.join("seed").join(name), text))?;
+        let mut machine = Command::new("qemu-system-x86_64");
+        build::end_with_us(machine.args(MACHINE.split(' ')).current_dir(folder));
+        let ended = tests::output::run(&mut machine, TIMEOUT);
+        let console = qemu::tail(&folder.join("console.log"));
+        ended.with_context(|| console.clone())?.ok()?;
+        ensure!(
+            console.contains("reboot: Power down"),
+            "the first boot did not end with a power-off:\n{console}"
+        );
+        Ok(())
     })?;
     Ok(made.join("disk"))
-}
-
-/// Runs the first-boot scenario. Returns `false` if the lab machine crashed before it finished.
-fn boot(lab: &LabMachine<'_>) -> Result<bool> {
-    let mut exit = None;
-    let ending = lab.run(&scenarios::named(&[FIRST_BOOT])?, |report| {
-        if report["event"] == "scenario" {
-            exit = report["exit"].as_i64();
-        }
-    })?;
-    match (ending, exit) {
-        (Ending::Done, Some(0)) => Ok(true),
-        (Ending::Died { how }, _) => {
-            println!("the lab machine exited ({how}) during the first boot");
-            Ok(false)
-        }
-        (ending, _) => {
-            let console = qemu::tail(&lab.dir.join("console.log"));
-            bail!("the first boot of the cloud image failed ({ending:?}):\n{console}")
-        }
-    }
 }

@@ -175,22 +175,11 @@ fn execute(scenarios: &[&'static Scenario], how: &RunOptions) -> Result<()> {
     println!("building the programs");
     let contents = Contents { kernel: &kernel, scenarios, debian: debian.as_ref(), profile: how.profile };
     let initrd = contents.pack(&cache)?;
-    println!("lab machine starts after {:.1} s", began.elapsed().as_secs_f64());
-    let scratch = scratch(&cache)?;
-    let lab = LabMachine {
-        kernel: &kernel.image,
-        initrd: &initrd,
-        disks: &[],
-        persistent_disk: None,
-        dir: &cache,
-        console: how.console,
-        bound: how.bound,
-    };
-    let mut disks = vec![("scratch", scratch.clone())];
+    let mut disks = vec![("scratch", scratch(&cache)?)];
     disks.extend(debian.as_ref().map(|debian| ("debian", debian.disk.clone())));
     disks.extend(cloud.as_ref().map(|cloud| ("cloud", cloud.ext4())));
     if let Some(cloud) = cloud.as_ref().filter(|_| needs(Need::Booted)) {
-        disks.push(("booted", booted::make(&cache, cloud, &scratch, &lab)?));
+        disks.push(("booted", booted::make(&cache, cloud)?));
     }
     if let Some(cloud) = cloud.filter(|_| needs(Need::CloudOnXfs)) {
         disks.push(("cloud-xfs", cloud.xfs()?));
@@ -198,7 +187,15 @@ fn execute(scenarios: &[&'static Scenario], how: &RunOptions) -> Result<()> {
     if needs(Need::Small) {
         disks.push(("small", small::make(&cache, &kernel)?));
     }
-    let lab = LabMachine { disks: &disks, ..lab };
+    println!("lab machine starts after {:.1} s", began.elapsed().as_secs_f64());
+    let lab = LabMachine {
+        kernel: &kernel.image,
+        initrd: &initrd,
+        disks: &disks,
+        dir: &cache,
+        console: how.console,
+        bound: how.bound,
+    };
     let mut results = Results::of(scenarios);
     let ran = run_machines(&lab, scenarios, began, &mut results);
     let path = cache.join("results.json");

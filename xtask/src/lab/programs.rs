@@ -56,9 +56,7 @@ impl Programs {
         if profile == Profile::Release {
             built.extend(Self::run(profile.cargo("build").args(RELEASED_PACKAGES).arg(PROGRAMS))?);
         }
-        if profile == Profile::Release
-            && scenarios.iter().any(|it| it.script.contains("vmm-lab") || it.needs(Need::Booted))
-        {
+        if profile == Profile::Release && scenarios.iter().any(|it| it.script.contains("vmm-lab")) {
             built.extend(Self::run(profile.cargo("build").args(["-p", "vmm", "--example", "lab"]))?);
         }
         let tests =

@@ -79,10 +79,8 @@ pub struct LabMachine<'a> {
     pub kernel: &'a Path,
     pub initrd: &'a Path,
     /// Disks that appear in the lab machine as /dev/lab/NAME. They include `scratch`, an empty file system for large
-    /// files.
+    /// files. Writes are discarded after the run.
     pub disks: &'a [(&'static str, PathBuf)],
-    /// Name of the lab machine's only disk that keeps its writes after a run; writes to all other disks are discarded.
-    pub persistent_disk: Option<&'static str>,
     /// Directory for the lab machine's console log and reports.
     pub dir: &'a Path,
     pub console: Console,
@@ -165,9 +163,8 @@ impl LabMachine<'_> {
         command.arg("-kernel").arg(self.kernel).arg("-initrd").arg(self.initrd).arg("-append").arg(&cmdline);
         command.args(["-serial", "stdio", "-serial"]).arg(format!("file:{}", reports.display()));
         for (name, disk) in self.disks {
-            let snapshot = if self.persistent_disk == Some(*name) { "off" } else { "on" };
-            let how = format!("format=raw,snapshot={snapshot},cache=unsafe");
-            let drive = format!("if=none,id={name},{how},file={}", disk.display());
+            let drive =
+                format!("if=none,id={name},format=raw,snapshot=on,cache=unsafe,file={}", disk.display());
             let device = format!("virtio-blk-pci,drive={name},serial={name}");
             command.args(["-drive", &drive, "-device", &device]);
         }

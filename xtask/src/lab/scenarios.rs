@@ -99,7 +99,7 @@ const SMALL_KERNEL_NEEDS: &[Need] = &[
 ];
 
 /// All lab scenarios, in the order in which they run.
-pub static SCENARIOS: [Scenario; 30] = [
+pub static SCENARIOS: [Scenario; 29] = [
     Scenario {
         name: "machine",
         about: "the VMM's tests, with the probe guest on the lab's KVM",
@@ -261,14 +261,6 @@ pub static SCENARIOS: [Scenario; 30] = [
         group: Some(Group::Templates),
         needs: &[Need::Pool, Need::Cloud, Need::CloudOnXfs],
         script: "/lab/target/debug/tests-stock_guest life /dev/lab/cloud /dev/lab/cloud-xfs && test -s $LAB_DETAILS",
-    },
-    Scenario {
-        name: "first-boot",
-        about: "first boot of a cloud image with cloud-init, without a pool; produces the disk for `booted`",
-        seconds: 1800,
-        group: None,
-        needs: &[Need::Cloud],
-        script: "/lab/bin/vmm-lab first-boot && test -s $LAB_DETAILS",
     },
     Scenario {
         name: "booted",
