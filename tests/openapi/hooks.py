@@ -5,7 +5,12 @@ import os
 import random
 from typing import Any
 
+import hypothesis
 import schemathesis
+
+# Schemathesis has no option to turn off Hypothesis's search for accepted requests, which can take a quarter of an hour
+# for one large schema. Its share of the examples is random instead, and `before_call` gets them accepted.
+hypothesis.target = lambda observation, label="": observation
 
 OWN_TOKEN = int(os.environ["TOKEN_ID"].removeprefix("token-"))
 
