@@ -10,6 +10,9 @@ use std::time::Instant;
 /// Lock file shared by all test binaries and by chaos runs. A process holds the lock while it has a pool.
 const LOCK_FILE: &str = "/tmp/pool-tests.lock";
 
+/// Environment variable that names another lock file, for pools that are meant to run beside those of other processes.
+pub const LOCK_VARIABLE: &str = "POOL_TESTS_LOCK";
+
 /// Environment variable with the number of pools that may run at a time. Pools mostly wait, so the default is one more
 /// than the number of cores.
 pub const POOLS_VARIABLE: &str = "POOL_TESTS_POOLS";
@@ -69,8 +72,9 @@ impl Turns {
             held = self.given_up.wait(held).unwrap_or_else(PoisonError::into_inner);
         }
         if held.machine.is_none() {
+            let path = std::env::var_os(LOCK_VARIABLE).unwrap_or_else(|| LOCK_FILE.into());
             // The file may belong to another user, and reading is enough to lock it.
-            let file = File::open(LOCK_FILE).or_else(|_| File::create(LOCK_FILE));
+            let file = File::open(&path).or_else(|_| File::create(&path));
             let file = file.expect("the lock file can be opened");
             let locked = Flock::lock(file, FlockArg::LockExclusive).map_err(|(_, error)| error);
             held.machine = Some(locked.expect("flock works"));

@@ -43,18 +43,20 @@ impl crate::Disk for Image {
 /// A disk backed by a possibly sparse file, with some bytes overridden.
 pub struct PatchedImage {
     file: File,
+    bytes: u64,
     changes: Vec<(u64, Vec<u8>)>,
 }
 
 impl PatchedImage {
     pub fn new(path: &Path, changes: Vec<(u64, Vec<u8>)>) -> Arc<Self> {
-        Arc::new(Self { file: File::open(path).unwrap(), changes })
+        let file = File::open(path).unwrap();
+        Arc::new(Self { bytes: file.metadata().unwrap().len(), file, changes })
     }
 }
 
 impl crate::Disk for PatchedImage {
     fn bytes(&self) -> u64 {
-        self.file.metadata().unwrap().len()
+        self.bytes
     }
 
     fn read(&self, offset: u64, len: usize, done: ReadDone) {

@@ -22,7 +22,7 @@ use crate::install::install;
 use crate::lab::Group;
 use crate::machine::{BROWSER_TOOLS, DISK_TOOLS, GRUB_TOOLS, IMAGE_TOOLS, NETWORK_TOOLS};
 use crate::{lab, machine, package, released, tidy, web};
-use ::tests::binaries::workspace_dir;
+use ::tests::binaries::{OTHER_PROGRAMS, POOL_PROGRAMS, workspace_dir};
 use ::tests::containers::guest_files_of;
 use anyhow::{Context, Result, ensure};
 use record::Records;
@@ -34,7 +34,7 @@ use step::Step;
 
 /// Arguments of the short chaos campaign. It is long enough to inject every kind of fault several times, and its seed
 /// is fixed so that a failure points to the change. Long campaigns use random seeds.
-const CAMPAIGN: [&str; 4] = ["--seed", "20261125", "--minutes", "3"];
+const CAMPAIGN: &str = "--seed 20261125 --minutes 3";
 
 /// The end-to-end test binaries, which run real daemons.
 const END_TO_END: [&str; 2] = [lab::WITHOUT_KVM, "with_vms"];
@@ -45,6 +45,8 @@ const SYSTEMS: &str = "q35_systems::";
 const INSTALLER: &str = "q35_systems::installer::";
 /// The test that compiles all programs once more.
 const CARGO_INSTALL: &str = "host::setup::what_cargo_installs";
+/// The test that reads 180,000 corrupted file systems.
+const FILE_SYSTEMS: &str = "no_file_system_harms_who_reads_it_at_length";
 /// The tests of private networks and of applications on them.
 const PRIVATE: &str = "private::";
 /// The imports of a running guest over ssh.
@@ -112,8 +114,13 @@ const TESTS: &[&str] = &["build", "build-tests"];
 
 const RELEASE: &str = "long-build";
 
+/// A long step that tests the programs of a release.
+const fn release_step(name: &'static str, about: &'static str, run: fn() -> Result<()>) -> Step {
+    Step::new(name, about, run).needs(&["build", RELEASE]).long()
+}
+
 const fn lab_step(name: &'static str, about: &'static str, run: fn() -> Result<()>) -> Step {
-    Step::new(name, about, run).needs(&["build", RELEASE]).background().long()
+    release_step(name, about, run).background()
 }
 
 /// All build, lint and test steps of a test run, in the order in which they start.
@@ -177,7 +184,7 @@ static STEPS: &[Step] = &[
     Step::new("lab", "unmodified Linux guests", || if has_kvm() { lab::quick() } else { lab::stand_in() })
         .needs(TESTS)
         .full(),
-    Step::new("chaos", "a campaign of three minutes", || chaos(&CAMPAIGN))
+    Step::new("chaos", "a campaign of three minutes", || chaos(Profile::Dev, CAMPAIGN))
         .needs(PROGRAMS)
         .only_as_root()
         .only_with_kvm()
@@ -191,8 +198,7 @@ static STEPS: &[Step] = &[
         .needs(PROGRAMS)
         .tools(&["virtualenv minio rclone ntfy grpcurl"])
         .long(),
-    Step::new(RELEASE, "builds the programs of a release", || build::programs(Profile::Release).map(drop))
-        .long(),
+    Step::new(RELEASE, "builds the programs of a release", build_release).long(),
     // The lab machine uses one CPU, so the steps that follow run beside it.
     lab_step("long-lab", "the VMM and the VM process with Linux", || lab::run_group(Group::Machine)),
     lab_step("long-lab-boots", "repeated boots and migrations of Linux", || lab::run_group(Group::Boots)),
@@ -226,13 +232,10 @@ static STEPS: &[Step] = &[
     .needs(TESTS)
     .tools(END_TO_END_TOOLS)
     .long(),
-    Step::new("long-footprint", "the memory of the release programs", || {
-        build::programs(Profile::Release)?;
+    release_step("long-footprint", "the memory of the release programs", || {
         suites::end_to_end(&END_TO_END, &["--ignored", FOOTPRINT])
     })
-    .needs(&["build", RELEASE])
-    .only_with_kvm()
-    .long(),
+    .only_with_kvm(),
     Step::new("long-released", "compatibility with the programs of all releases", || {
         released::run_older(&programs())
     })
@@ -245,10 +248,8 @@ static STEPS: &[Step] = &[
         .tools(&[NETWORK_TOOLS, "zstd git"])
         .only_with_kvm()
         .long(),
-    Step::new("long-openapi", "Schemathesis and a generated client", long_openapi)
-        .needs(PROGRAMS)
-        .tools(&[NETWORK_TOOLS, "virtualenv curl jq"])
-        .long(),
+    release_step("long-openapi", "Schemathesis and a generated client", long_openapi)
+        .tools(&[NETWORK_TOOLS, "virtualenv curl jq"]),
     Step::new("long-processors", "Linux on recorded CPU models", lab::processors::run).needs(TESTS).long(),
     Step::new("long-q35", "Debian and memtest86+ on q35", || long_q35(&[SYSTEMS, "--skip", INSTALLER]))
         .needs(PROGRAMS)
@@ -271,43 +272,49 @@ static STEPS: &[Step] = &[
     .tools(BROWSER_TOOLS)
     .needs(PROGRAMS)
     .long(),
-    Step::new("long-simulations", "the simulated pool without each safety rule", long_simulations).long(),
-    Step::new("long-scenarios", "all chaos scenarios", || chaos(&["scenario", "all"])).needs(PROGRAMS).long(),
-    Step::new("long-mistakes", "each operator mistake ten times", || chaos(&["people"]))
-        .needs(PROGRAMS)
+    release_step("long-chaos-gray", "a campaign of gray faults with default timing", || {
+        long_chaos("--gray --vms 3 --minutes 10")
+    })
+    .exclusive(),
+    // A campaign uses about half a CPU, so the next four steps run beside those that follow them.
+    Step::new("long-file-systems", "the boot loader on corrupted file systems", long_file_systems)
+        .tools(&[DISK_TOOLS])
+        .background()
         .long(),
-    Step::new("long-chaos", "faults and operator mistakes mixed", || chaos(&["--people", "--minutes", "10"]))
-        .needs(PROGRAMS)
+    Step::new("long-simulations", "the simulated pool without each safety rule", long_simulations)
+        .background()
         .long(),
-    Step::new("long-chaos-backups", "backups, restores and apply on a target that throttles", || {
-        chaos(&["model", "--backups", "--minutes", "10"])
+    release_step("long-mistakes", "each operator mistake ten times", || long_chaos("people")).background(),
+    release_step("long-chaos-backups", "backups, restores and apply on a target that throttles", || {
+        long_chaos("model --backups --minutes 10")
     })
-    .needs(PROGRAMS)
-    .long(),
-    Step::new("long-chaos-gray", "a campaign of gray faults with default timing", || {
-        chaos(&["--gray", "--vms", "3", "--minutes", "10"])
-    })
-    .exclusive()
-    .needs(PROGRAMS)
-    .long(),
-    Step::new("long-chaos-redundant", "a campaign against links, zones and daemons", || {
-        chaos(&["--redundant", "--routers", "--vms", "1", "--q35-vms", "1", "--minutes", "10"])
-    })
-    .needs(PROGRAMS)
-    .long(),
-    Step::new("long-chaos-q35", "a campaign with VMs of both machines", || {
-        chaos(&["--q35-vms", "1", "--minutes", "10"])
-    })
-    .needs(PROGRAMS)
-    .long(),
-    Step::new("long-soak", "everything at once on five hosts, whose use of resources must level off", || {
-        ["guest", "busybox"].into_iter().try_for_each(machine::prepare_recipe)?;
-        chaos(&["--soak", "--minutes", "25"])
-    })
-    .exclusive()
-    .needs(PROGRAMS)
-    .long(),
+    .background(),
+    release_step("long-scenarios", "all chaos scenarios", || long_chaos("scenario all")),
+    release_step("long-chaos", "faults and operator mistakes mixed", || long_chaos("--people --minutes 10")),
+    release_step("long-chaos-redundant", "a campaign against links, zones and daemons", || {
+        long_chaos("--redundant --routers --vms 1 --q35-vms 1 --minutes 10")
+    }),
+    release_step("long-chaos-q35", "a campaign with VMs of both machines", || {
+        long_chaos("--q35-vms 1 --minutes 10")
+    }),
+    release_step(
+        "long-soak",
+        "everything at once on five hosts, whose use of resources must level off",
+        || {
+            ["guest", "busybox"].into_iter().try_for_each(machine::prepare_recipe)?;
+            long_chaos("--soak --minutes 25")
+        },
+    )
+    .exclusive(),
 ];
+
+/// Removes the programs first: later steps run even if this one fails, and must not test those of an earlier build.
+fn build_release() -> Result<()> {
+    for name in POOL_PROGRAMS {
+        drop(fs::remove_file(Profile::Release.directory().join(name)));
+    }
+    build::programs(Profile::Release).map(drop)
+}
 
 fn has_kvm() -> bool {
     ::tests::kvm_is_missing().is_none()
@@ -318,9 +325,14 @@ fn programs() -> PathBuf {
     Profile::Dev.directory()
 }
 
-fn chaos(arguments: &[&str]) -> Result<()> {
+fn chaos(profile: Profile, arguments: &str) -> Result<()> {
     install(&[NETWORK_TOOLS, Q35, "mkfs.ext4"])?;
-    build::run(prebuilt(Command::new(programs().join("chaos")).args(arguments)))
+    let mut command = Command::new(programs().join("chaos"));
+    build::run(prebuilt(command.args(arguments.split(' ')).env(OTHER_PROGRAMS, profile.directory())))
+}
+
+fn long_chaos(arguments: &str) -> Result<()> {
+    chaos(Profile::Release, arguments)
 }
 
 /// Runs `cargo deny` without the advisories, which change independently of the commit.
@@ -376,7 +388,13 @@ fn all_files_are_built(tests: &Path) -> Result<()> {
 
 fn long_tests() -> Result<()> {
     install(UNIT_TOOLS)?;
-    suites::ignored(&END_TO_END, "sim", &[lab::processors::TEST, lab::kubernetes::TEST])
+    suites::ignored(&END_TO_END, "sim", &[FILE_SYSTEMS, lab::processors::TEST, lab::kubernetes::TEST])
+}
+
+/// Optimises the development build, because a release has no overflow checks.
+fn long_file_systems() -> Result<()> {
+    let mut test = cargo(&["test", "--config", "profile.dev.opt-level=2", "-p", "bootdisk", "--lib"]);
+    build::run(test.args(["--", "--ignored", FILE_SYSTEMS]))
 }
 
 fn long_end_to_end() -> Result<()> {
@@ -393,7 +411,7 @@ fn long_released_vms() -> Result<()> {
 }
 
 fn long_openapi() -> Result<()> {
-    build::run(Command::new(workspace_dir().join("tests/openapi/run")).arg(programs()))
+    build::run(Command::new(workspace_dir().join("tests/openapi/run")).arg(Profile::Release.directory()))
 }
 
 fn long_q35(filters: &[&str]) -> Result<()> {

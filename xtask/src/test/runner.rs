@@ -6,7 +6,7 @@
 
 use super::record::{self, Outcome, Records};
 use super::step::{Step, Tier};
-use ::tests::turn::TIMES_VARIABLE;
+use ::tests::turn::{LOCK_VARIABLE, TIMES_VARIABLE};
 use anyhow::{Context, Result};
 use nix::libc;
 use nix::sys::signal::{Signal, killpg};
@@ -187,6 +187,7 @@ impl<'a> Runner<'a> {
         }
         let mut command = (self.command)(step);
         command.stdin(Stdio::piped()).stdout(log.try_clone()?).stderr(log);
+        command.env(LOCK_VARIABLE, self.logs.join("background.lock"));
         let policy = if step.tier == Tier::Long { libc::SCHED_OTHER } else { libc::SCHED_IDLE };
         // SAFETY: between fork and exec, `enter_session` only makes two system calls and does not allocate.
         unsafe { command.pre_exec(move || enter_session(policy)) };
