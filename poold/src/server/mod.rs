@@ -8,6 +8,7 @@
 mod connections;
 mod health;
 mod incoming;
+mod lingering;
 mod removed;
 mod starting;
 mod tls;
@@ -194,6 +195,7 @@ pub fn spawn(options: ServerOptions, shutdown: CancellationToken) -> Result<Runn
         .initial_connection_window_size(WINDOW_BYTES)
         .accept_http1(true)
         .layer(note_requests(&connections))
+        .layer(MapRequestLayer::new(lingering::wrap))
         .layer(JsonLayer)
         .layer(WebLayer::new(consensus.clone()))
         .layer(GrpcWebLayer::new())

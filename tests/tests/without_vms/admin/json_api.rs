@@ -109,6 +109,26 @@ impl Client {
     }
 }
 
+/// Unlike curl, Python reads no response while it sends.
+const SEND_THEN_READ: &str = r#"
+import http.client, ssl, sys
+large = b"x" * (32 << 20)
+for body, headers in (large, {}), (iter([large]), {}), (large, {"connection": "close"}):
+    host = http.client.HTTPSConnection(sys.argv[1], context=ssl._create_unverified_context())
+    host.request("POST", "/api/v1/VolumeService/Import", body, headers)
+    print(host.getresponse().status)
+"#;
+
+#[test]
+fn a_client_that_sends_a_large_body_before_it_reads_gets_the_refusal() -> Result<()> {
+    let _turn = in_turn();
+    let pool = Pool::builder().hosts(1).timing(Timing::Fast).start()?;
+    let mut python = skip::command("python3");
+    python.args(["-c", SEND_THEN_READ, &pool.host(0).address().to_string()]);
+    assert_eq!(output::run(&mut python, SOON)?.ok()?.stdout, "401\n".repeat(3));
+    Ok(())
+}
+
 #[test]
 fn every_public_call_is_served_and_described() -> Result<()> {
     let _turn = in_turn();
