@@ -5,7 +5,7 @@ use crate::guest::{FileDisk, GUEST_TIMEOUT, Guest, GuestSpec, POLL};
 use crate::linux::random_file;
 use crate::slow::SlowDisk;
 use anyhow::{Context as _, Result, ensure};
-use guest_io::{DevicePlugState, DevicePosition, MachineBus, PciPositions};
+use guest_io::{BlockBackend, DevicePlugState, DevicePosition, MachineBus, PciPositions};
 use guest_net::{Ipv6Use, NetConfig};
 use nix::errno::Errno;
 use nix::libc;
@@ -42,6 +42,9 @@ const STAT_BLOCK_BYTES: u64 = 512;
 /// packet information.
 const TUNSETIFF: libc::c_ulong = 0x4004_54ca;
 const TAP: u16 = 0x5002;
+
+/// Number of forced removals under load. Each races with the guest's requests.
+const BUSY_REMOVALS: u32 = 8;
 
 const MAC: MacAddress = MacAddress([2, 0, 0, 0, 0, 1]);
 
@@ -91,6 +94,7 @@ pub fn run() -> Result<Value> {
     let complaints = guest.kernel_errors()?;
     ensure!(complaints.is_empty(), "the kernel complains:\n{complaints}");
 
+    (0..BUSY_REMOVALS).try_for_each(|_| remove_busy_disk(&mut guest))?;
     pulled_disk(&mut guest)?;
     println!("{:.1} s: a disk was pulled", began.elapsed().as_secs_f64());
     guest.type_line("poweroff -f");
@@ -199,12 +203,35 @@ fn tap() -> Result<OwnedFd> {
     Ok(tap.into())
 }
 
+/// Hot-plugs the second disk as soon as the guest has released the previous one.
+fn replace_disk(guest: &mut Guest, name: &str, disk: Arc<dyn BlockBackend>) -> Result<()> {
+    wait(guest, "a free slot", move |machine| machine.plug_disk(1, name, disk.clone()).is_ok())?;
+    expect_disk(guest, name)
+}
+
+/// Removes a disk by force while guest programs keep reading it despite the errors. None of their reads may hang.
+fn remove_busy_disk(guest: &mut Guest) -> Result<()> {
+    replace_disk(guest, "busy", FileDisk::scratch(1024)?)?;
+    let read = "dd if=/dev/vdb of=/dev/null iflag=direct conv=noerror 2> /dev/null";
+    guest.command(&format!("dmesg -n 1; for _ in 1 2 3 4; do ({read} &); done"))?;
+    guest.command("until [ $(ls -l /proc/*/fd/0 2>&1 | grep -c vdb) = 4 ]; do usleep 10000; done")?;
+    guest.machine.force_unplug(DevicePosition::Disk(1))?;
+    guest.command(
+        "timeout 20 sh -c 'while [ -e /sys/block/vdb ]; do usleep 10000; done'; killall dd || true",
+    )?;
+    let ended =
+        "timeout 10 sh -c 'while pidof dd > /dev/null; do usleep 10000; done' && test ! -e /sys/block/vdb";
+    guest.command(&format!(
+        "{ended} || {{ grep -l 'State:.D' /proc/*/status | sed s/status/stack/ | xargs cat; false; }}"
+    ))?;
+    Ok(())
+}
+
 /// Removes a disk without warning while a guest program waits for a read from it. The guest must keep running and
 /// accept a new disk in the same PCI slot.
 fn pulled_disk(guest: &mut Guest) -> Result<()> {
     let slow = Arc::new(SlowDisk::new(FileDisk::scratch(8)?));
-    guest.machine.plug_disk(1, "slow", slow.clone())?;
-    expect_disk(guest, "slow")?;
+    replace_disk(guest, "slow", slow.clone())?;
     slow.hold();
     let read = "dd if=/dev/vdb of=/dev/null bs=4k count=1 skip=64 iflag=direct 2> /dev/null; echo READ ENDED";
     guest.command(&format!("(sh -c '{read}' < /dev/null &)"))?;
@@ -212,11 +239,9 @@ fn pulled_disk(guest: &mut Guest) -> Result<()> {
     guest.machine.force_unplug(DevicePosition::Disk(1))?;
     // Fail the pending read, as a real volume does when it is closed.
     slow.fail();
-    guest.machine.resend_hotplug_events();
     guest.expect("READ ENDED")?;
     guest.command("while [ -e /sys/block/vdb ]; do usleep 10000; done")?;
-    guest.machine.plug_disk(1, "third", FileDisk::scratch(8)?)?;
-    expect_disk(guest, "third")?;
+    replace_disk(guest, "third", FileDisk::scratch(8)?)?;
     // I/O errors of the removed disk are expected, so check only for warnings, bugs and hangs.
     let complaints =
         guest.command("dmesg -r | grep -E 'WARNING:|BUG:|Call Trace|blocked for more' || true")?;

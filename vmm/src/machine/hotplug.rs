@@ -107,7 +107,7 @@ impl Machine {
         Ok(())
     }
 
-    /// Removes a device without the guest's cooperation (surprise removal). Returns `false` if the position is empty.
+    /// Removes a device without the guest's cooperation. Returns `false` if the position is empty.
     ///
     /// # Errors
     /// The guest has booted without a PCI bus.

@@ -30,7 +30,6 @@ impl Machine {
     /// during boot, before the driver was ready, is lost.
     pub fn resend_hotplug_events(&self) {
         let Some(bus) = self.bus.pci_bus() else { return };
-        bus.poll_pulled();
         if bus.has_pending_events() && self.is_irq_unmasked(PLUG_IRQ) {
             bus.renotify();
         }

@@ -92,10 +92,6 @@ pub trait VirtioDevice: Send + Sync + 'static {
     fn quiesce(&self);
     /// Waits until no request is in flight. Returns `false` if the deadline passes first.
     fn drain(&self, deadline: Instant) -> bool;
-    /// Returns whether the device is known to have no request in flight. Never blocks, because callers poll it.
-    fn is_idle(&self) -> bool {
-        true
-    }
     /// Resumes processing after `quiesce`.
     fn resume(&self);
     /// Returns whether guest writes are stalled for lack of space. Only disks implement it.

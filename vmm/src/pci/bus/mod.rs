@@ -3,16 +3,15 @@
 //! ```text
 //!  plug           ──▶ changed ─┐                       ┌─ reads `changed`: rescans those slots
 //!  request_unplug ──▶ asked ───┼─ interrupt ──▶ guest ─┤
-//!  force_unplug   ──▶ changed ─┘                       └─ reads `asked`: stops the drivers, writes `eject`
+//!  force_unplug   ──▶ either ──┘                       └─ reads `asked`: stops the drivers, writes `eject`
 //! ```
 //! A device with a pending hot-unplug keeps working until the guest ejects it. A guest without hot-plug support ignores
 //! both events and sees the changes at its next boot. If a guest ejects a device unasked, the device stays in its slot,
 //! because the pool owns the configuration.
 //!
-//! A force-removed ("pulled") disk leaves its slot immediately. Linux, however, removes it only after all its requests
-//! have completed, and handles no other hot-plug event meanwhile. The disk's BAR therefore stays active and fails
-//! requests until the driver resets it. The guest is notified only after the in-flight requests have ended, because its
-//! driver accepts no completions afterwards. The remaining state of such a disk migrates with the machine.
+//! A force-removed ("pulled") disk loses its backend immediately and fails all requests. The guest is asked to eject it,
+//! and sees it on the bus until its driver has reset it. Linux accepts no completions from a device that has vanished,
+//! but waits for them forever and handles no other hot-plug event meanwhile. Such a disk migrates with the machine.
 
 use super::config::{ConfigSpace, Identity};
 use super::function::VirtioFunction;
@@ -22,7 +21,6 @@ use crate::virtio::{VirtioDevice, Worker};
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
-use std::time::Instant;
 use vmm_sys_util::eventfd::EventFd;
 
 /// Ports for configuration space access (PCI Local Bus 3.0, 3.2.2.3.2).
@@ -72,9 +70,6 @@ struct HotplugEvents {
     changed: u32,
     asked: u32,
     leaving: u32,
-    /// Bitmask of the slots whose force-unplugged device still has requests in flight. The guest is notified of the
-    /// removal once these requests have ended.
-    ending: u32,
 }
 
 /// A PCI bus with hot-pluggable slots.
@@ -162,7 +157,10 @@ impl PciBus {
         }
         // If a force-removed device is still kept for this slot, drop it: the new device gets the same BAR address.
         let before = self.pulled_mut().remove(&slot);
-        before.into_iter().for_each(|before| before.device().reset());
+        if let Some(before) = before {
+            before.device().reset();
+            self.hotplug().asked &= !bit(slot);
+        }
         let mut slots = self.slots_mut();
         if slots.contains_key(&slot) {
             return Err(SlotError::Taken { slot });
@@ -207,7 +205,8 @@ impl PciBus {
     pub fn force_unplug(&self, slot: u8) -> bool {
         let there = self.slots().get(&slot).cloned();
         let Some(device) = there else { return false };
-        if device.function.has_driver() && device.device().fail() {
+        let stays = device.function.has_driver() && device.device().fail();
+        if stays {
             self.pulled_mut().insert(slot, device);
         } else {
             // Quiesce before the reset; otherwise a guest that reinitialises the device at once could keep its thread
@@ -216,30 +215,10 @@ impl PciBus {
             device.device().reset();
         }
         drop(self.take(slot));
-        self.hotplug().ending |= bit(slot);
-        self.notify_pulled(|device| device.drain(Instant::now()));
+        self.notify(|events| if stays { events.asked |= bit(slot) } else { events.changed |= bit(slot) });
+        // The driver may have reset the device meanwhile.
+        self.forget_pulled();
         true
-    }
-
-    /// Signals the removal of each force-unplugged device to the guest once its in-flight requests have completed.
-    /// Doesn't block.
-    pub fn poll_pulled(&self) {
-        self.notify_pulled(|device| device.is_idle());
-    }
-
-    fn notify_pulled(&self, is_idle: impl Fn(&dyn VirtioDevice) -> bool) {
-        let ending = self.hotplug().ending;
-        let has_ended = |slot: &u8| {
-            let pulled = self.pulled().get(slot).cloned();
-            pulled.is_none_or(|pulled| is_idle(&**pulled.device()))
-        };
-        let ended = slots_of(ending).filter(has_ended).fold(0, |bits, slot| bits | bit(slot));
-        if ended != 0 {
-            self.notify(|plugging| {
-                plugging.ending &= !ended;
-                plugging.changed |= ended;
-            });
-        }
     }
 
     /// Raises the hot-plug interrupt again without a new event, in case the guest missed the previous one.
@@ -247,11 +226,11 @@ impl PciBus {
         self.notify(|_| {});
     }
 
-    /// Returns whether a PCI slot has a hot-plug event that the guest hasn't read yet.
+    /// Returns whether a PCI slot has a hot-plug event that the guest hasn't read yet, or a force-removed disk that its
+    /// driver still uses.
     #[must_use]
     pub fn has_unseen_change(&self, slot: u8) -> bool {
-        let plugging = self.hotplug();
-        (plugging.changed | plugging.ending) & bit(slot) != 0
+        self.pulled().contains_key(&slot) || self.hotplug().changed & bit(slot) != 0
     }
 
     /// Returns whether any slot change or eject request is waiting to be read by the guest.
@@ -277,16 +256,20 @@ impl PciBus {
         gone
     }
 
-    /// Drops the force-removed devices that their driver has reset.
+    /// Drops the force-removed devices that their driver has reset, and makes the guest rescan their slots.
     fn forget_pulled(&self) {
         if self.pulled().is_empty() {
             return;
         }
         let mut gone = Vec::new();
-        self.pulled_mut().retain(|_, slot| {
+        self.pulled_mut().retain(|number, slot| {
             let stays = slot.function.has_driver();
             if !stays {
                 gone.push(slot.clone());
+                self.notify(|events| {
+                    events.asked &= !bit(*number);
+                    events.changed |= bit(*number);
+                });
             }
             stays
         });
@@ -328,6 +311,12 @@ impl PciBus {
         (address & ADDRESS_ENABLED != 0 && others == 0).then_some((slot as u8, at))
     }
 
+    /// Returns the device that the guest sees in a slot.
+    fn visible(&self, slot: u8) -> Option<Arc<Slot>> {
+        let plugged = self.slots().get(&slot).cloned();
+        plugged.or_else(|| self.pulled().get(&slot).cloned())
+    }
+
     /// Handles a guest read of a configuration or hot-plug port. Absent devices read as all ones.
     pub fn port_read(&self, port: u16, data: &mut [u8]) {
         data.fill(0xff);
@@ -338,8 +327,10 @@ impl PciBus {
                 if slot == 0 {
                     return self.bridge.read(at, data);
                 }
-                let device = self.slots().get(&slot).cloned();
-                return device.into_iter().for_each(|device| device.function.read_config(at, data));
+                return self
+                    .visible(slot)
+                    .into_iter()
+                    .for_each(|device| device.function.read_config(at, data));
             }
             PLUG_CHANGED if data.len() == 4 => std::mem::take(&mut self.hotplug().changed),
             PLUG_ASKED if data.len() == 4 => std::mem::take(&mut self.hotplug().asked),
@@ -355,8 +346,7 @@ impl PciBus {
             (CONFIG_ADDRESS, Ok(value)) => self.address.store(value, Ordering::SeqCst),
             (CONFIG_DATA..=CONFIG_END, _) => {
                 let Some((slot, at)) = self.selected(port) else { return };
-                let device = self.slots().get(&slot).cloned();
-                device.into_iter().for_each(|device| device.function.write_config(at, data));
+                self.visible(slot).into_iter().for_each(|device| device.function.write_config(at, data));
             }
             (PLUG_EJECT, Ok(value)) => {
                 let released = self.hotplug().leaving & value;
@@ -402,12 +392,10 @@ impl PciBus {
 
     /// Saves the state of the PCI bus. All devices must be quiesced and drained.
     pub fn save(&self) -> PciState {
-        let HotplugEvents { changed, asked, leaving, ending } = *self.hotplug();
+        let HotplugEvents { changed, asked, leaving } = *self.hotplug();
         PciState {
             address: self.address.load(Ordering::SeqCst),
-            // Mark the slots of force-removed devices (`ending`) as changed in the saved state, since their requests
-            // have now been drained.
-            changed: changed | ending,
+            changed,
             asked,
             leaving,
             functions: self.slots().iter().map(|(slot, device)| device.function.save(*slot)).collect(),
@@ -429,8 +417,10 @@ impl PciBus {
         self.slots_mut().retain(|slot, _| state.functions.iter().any(|function| function.slot == *slot));
         self.address.store(state.address, Ordering::SeqCst);
         let PciState { changed, asked, leaving, .. } = *state;
-        *self.hotplug() = HotplugEvents { changed, asked, leaving, ending: 0 };
-        if state.changed | state.asked != 0 {
+        // Releases up to 0.3 do not ask the guest to eject a force-removed disk.
+        let asked = state.pulled.iter().fold(asked, |asked, disk| asked | bit(disk.slot));
+        *self.hotplug() = HotplugEvents { changed, asked, leaving };
+        if changed | asked != 0 {
             // The interrupt may have been in flight when the state was saved, so raise it again. A spurious one is
             // harmless.
             self.renotify();

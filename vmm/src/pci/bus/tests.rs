@@ -9,6 +9,9 @@ use crate::virtio::{BlockDevice, EntropyDevice, Interrupt, SeedDisk, SeedState};
 use types::ByteCount;
 use vmm_sys_util::eventfd::EFD_NONBLOCK;
 
+/// The device and vendor IDs of virtio-blk.
+const DISK_ID: u32 = 0x1042_1af4;
+
 struct Silent;
 
 impl Doorbell for Silent {
@@ -129,15 +132,22 @@ fn a_disk_that_was_pulled_answers_until_its_driver_resets_it_or_another_one_come
         assert!(bus.is_used(2) && bus.force_unplug(2) && !bus.force_unplug(2));
         let mut data = [0];
         bus.memory_read(status, &mut data);
-        assert_eq!((data, config(&bus, 2, 0)), ([15], u32::MAX), "gone, and still there for its driver");
+        assert_eq!((data, config(&bus, 2, 0)), ([15], DISK_ID), "still there for its driver");
         assert_eq!((bus.devices().len(), bus.pulled_devices().len()), (0, 1));
     };
     use_and_pull();
+    assert_eq!((read(&bus, PLUG_ASKED), read(&bus, PLUG_CHANGED)), (1 << 2, 0));
+    assert!(bus.has_unseen_change(2), "the slot is not free before the reset");
+    let (target, _) = self::bus();
+    target.restore(&bus.save()).unwrap();
+    assert_eq!(read(&target, PLUG_ASKED), 1 << 2, "the request is repeated after a migration");
     bus.memory_write(status, &[0]);
-    assert!(bus.pulled_devices().is_empty());
+    assert_eq!((config(&bus, 2, 0), read(&bus, PLUG_CHANGED)), (u32::MAX, 1 << 2));
+    assert!(bus.pulled_devices().is_empty() && !bus.has_unseen_change(2));
     use_and_pull();
     bus.insert(2, device(2)).unwrap();
     assert!(bus.pulled_devices().is_empty(), "they would have the same window");
+    assert_eq!(read(&bus, PLUG_ASKED), 0, "the guest would eject the new device");
     // A force-removed disk that no guest driver has initialised is dropped immediately.
     bus.insert(3, disk(3)).unwrap();
     assert!(bus.force_unplug(3) && bus.pulled_devices().is_empty());

@@ -522,10 +522,6 @@ impl VirtioDevice for BlockDevice {
         true
     }
 
-    fn is_idle(&self) -> bool {
-        self.try_core().is_some_and(|core| core.in_flight == 0)
-    }
-
     fn resume(&self) {
         {
             let mut core = self.core();

@@ -32,7 +32,7 @@ impl BlockDevice {
 
     /// Locks the device state without blocking, for callers that poll. A completion that writes to a missing page holds
     /// the lock until the page arrives.
-    pub(super) fn try_core(&self) -> Option<MutexGuard<'_, Core>> {
+    fn try_core(&self) -> Option<MutexGuard<'_, Core>> {
         match self.shared.core.try_lock() {
             Ok(core) => Some(core),
             Err(TryLockError::Poisoned(core)) => Some(core.into_inner()),

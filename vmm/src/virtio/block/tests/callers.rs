@@ -23,15 +23,15 @@ fn how_a_disk_is_doing_is_told_while_it_writes_an_answer() {
     guest.set_up();
     guest.disk.full.store(true, Ordering::SeqCst);
     guest.ask(VIRTIO_BLK_T_OUT, 0, &[4096]);
-    assert!(device.lacks_space() && device.is_idle());
+    assert!(device.lacks_space());
     let registers = DeviceRegisters::new(Arc::new(device.clone()), interrupt);
     registers.write(Register::Status, 15);
     // Hold the device lock, as a request's completion does while it waits for a missing guest page.
     let _answers = device.core();
     let (tell, told) = channel();
     let other = device.clone();
-    std::thread::spawn(move || tell.send((registers.has_driver(), other.lacks_space(), other.is_idle())));
-    assert_eq!(told.recv_timeout(PATIENCE), Ok((true, true, false)));
+    std::thread::spawn(move || tell.send((registers.has_driver(), other.lacks_space())));
+    assert_eq!(told.recv_timeout(PATIENCE), Ok((true, true)));
 }
 
 /// An interrupt sink that resubmits the request on each completion, a limited number of times.
