@@ -129,6 +129,30 @@ fn a_client_that_sends_a_large_body_before_it_reads_gets_the_refusal() -> Result
     Ok(())
 }
 
+const SEND_FOREVER: &str = r#"
+import http.client, select, ssl, sys
+host = http.client.HTTPSConnection(sys.argv[1], context=ssl._create_unverified_context())
+host.request("POST", "/api/v1/VolumeService/Import", b"x", {"content-length": 1 << 30})
+print(host.getresponse().status)
+try:
+    while True:
+        host.sock.sendall(b"x")
+        select.select([host.sock], [], [], 0.1)
+except OSError:
+    print("closed")
+"#;
+
+#[test]
+#[ignore = "waits for 30 s: `cargo xtask test --long`"]
+fn a_refused_client_that_keeps_sending_is_disconnected() -> Result<()> {
+    let _turn = in_turn();
+    let pool = Pool::builder().hosts(1).timing(Timing::Fast).start()?;
+    let mut python = skip::command("python3");
+    python.args(["-c", SEND_FOREVER, &pool.host(0).address().to_string()]);
+    assert_eq!(output::run(&mut python, Duration::from_secs(60))?.ok()?.stdout, "401\nclosed\n");
+    Ok(())
+}
+
 #[test]
 fn every_public_call_is_served_and_described() -> Result<()> {
     let _turn = in_turn();
