@@ -30,7 +30,7 @@ use skip::{Need, Skipped, tools::Q35};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use step::Step;
+use step::{Lane, Step};
 
 /// Arguments of the short chaos campaign. It is long enough to inject every kind of fault several times, and its seed
 /// is fixed so that a failure points to the change. Long campaigns use random seeds.
@@ -190,15 +190,7 @@ static STEPS: &[Step] = &[
         .only_with_kvm()
         .exclusive()
         .full(),
-    Step::new("long-tests", "the crates' tests that are marked as long", long_tests)
-        .needs(TESTS)
-        .tools(&["virtualenv minio"])
-        .long(),
-    Step::new("long-e2e", "the long end-to-end tests that have no step of their own", long_end_to_end)
-        .needs(PROGRAMS)
-        .tools(&["virtualenv minio rclone ntfy grpcurl"])
-        .long(),
-    Step::new(RELEASE, "builds the programs of a release", build_release).long(),
+    Step::new(RELEASE, "builds the programs of a release", build_release).background().long(),
     // The lab machine uses one CPU, so the steps that follow run beside it.
     lab_step("long-lab", "the VMM and the VM process with Linux", || lab::run_group(Group::Machine)),
     lab_step("long-lab-boots", "repeated boots and migrations of Linux", || lab::run_group(Group::Boots)),
@@ -211,6 +203,14 @@ static STEPS: &[Step] = &[
     lab_step("long-lab-containers", "nginx, PostgreSQL and Podman", || lab::run_group(Group::Containers)),
     lab_step("long-lab-templates", "cloud images as templates", || lab::run_group(Group::Templates)),
     lab_step("long-lab-debian", "operations on a running Debian", || lab::run_group(Group::Debian)),
+    Step::new("long-tests", "the crates' tests that are marked as long", long_tests)
+        .needs(TESTS)
+        .tools(&["virtualenv minio"])
+        .long(),
+    Step::new("long-e2e", "the long end-to-end tests that have no step of their own", long_end_to_end)
+        .needs(PROGRAMS)
+        .tools(&["virtualenv minio rclone ntfy grpcurl"])
+        .long(),
     Step::new("long-cargo-install", "a migration with the programs of `cargo install --git`", || {
         suites::check_filters(&[CARGO_INSTALL])?;
         suites::end_to_end(&END_TO_END, &["--ignored", CARGO_INSTALL])
@@ -276,7 +276,6 @@ static STEPS: &[Step] = &[
         long_chaos("--gray --vms 3 --minutes 10")
     })
     .exclusive(),
-    // A campaign uses about half a CPU, so the next four steps run beside those that follow them.
     Step::new("long-file-systems", "the boot loader on corrupted file systems", long_file_systems)
         .tools(&[DISK_TOOLS])
         .background()
@@ -284,16 +283,19 @@ static STEPS: &[Step] = &[
     Step::new("long-simulations", "the simulated pool without each safety rule", long_simulations)
         .background()
         .long(),
-    release_step("long-mistakes", "each operator mistake ten times", || long_chaos("people")).background(),
+    release_step("long-mistakes", "each operator mistake ten times", || long_chaos("people"))
+        .lane(Lane::Campaigns),
     release_step("long-chaos-backups", "backups, restores and apply on a target that throttles", || {
         long_chaos("model --backups --minutes 10")
     })
-    .background(),
-    release_step("long-scenarios", "all chaos scenarios", || long_chaos("scenario all")),
-    release_step("long-chaos", "faults and operator mistakes mixed", || long_chaos("--people --minutes 10")),
+    .lane(Lane::Campaigns),
+    release_step("long-chaos", "faults and operator mistakes mixed", || long_chaos("--people --minutes 10"))
+        .lane(Lane::Campaigns),
     release_step("long-chaos-redundant", "a campaign against links, zones and daemons", || {
         long_chaos("--redundant --routers --vms 1 --q35-vms 1 --minutes 10")
-    }),
+    })
+    .lane(Lane::Campaigns),
+    release_step("long-scenarios", "all chaos scenarios", || long_chaos("scenario all")),
     release_step("long-chaos-q35", "a campaign with VMs of both machines", || {
         long_chaos("--q35-vms 1 --minutes 10")
     }),
@@ -328,7 +330,8 @@ fn programs() -> PathBuf {
 fn chaos(profile: Profile, arguments: &str) -> Result<()> {
     install(&[NETWORK_TOOLS, Q35, "mkfs.ext4"])?;
     let mut command = Command::new(programs().join("chaos"));
-    build::run(prebuilt(command.args(arguments.split(' ')).env(OTHER_PROGRAMS, profile.directory())))
+    let tested = std::env::var_os(OTHER_PROGRAMS).unwrap_or_else(|| profile.directory().into());
+    build::run(prebuilt(command.args(arguments.split(' ')).env(OTHER_PROGRAMS, tested)))
 }
 
 fn long_chaos(arguments: &str) -> Result<()> {
@@ -394,7 +397,7 @@ fn long_tests() -> Result<()> {
 /// Optimises the development build, because a release has no overflow checks.
 fn long_file_systems() -> Result<()> {
     let mut test = cargo(&["test", "--config", "profile.dev.opt-level=2", "-p", "bootdisk", "--lib"]);
-    build::run(test.args(["--", "--ignored", FILE_SYSTEMS]))
+    build::run(test.args(["--", "--ignored"]))
 }
 
 fn long_end_to_end() -> Result<()> {
@@ -478,7 +481,7 @@ fn prepare(steps: &[&Step]) -> Result<Option<anyhow::Error>> {
 /// Runs one step in this process, which the runner has started for it.
 pub fn run_step(name: &str) -> Result<()> {
     let step = plan::find(STEPS, name)?;
-    if step.is_background {
+    if step.is_background() {
         runner::exit_with_parent();
     }
     (step.run)()?;

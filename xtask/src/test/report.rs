@@ -42,7 +42,7 @@ pub fn summary(steps: &[&Step], run: &Run, records: &Records, has_kvm: bool) {
         let now = run.outcomes.iter().find(|(name, _)| *name == step.name).map(|(_, outcome)| *outcome);
         match (now, records.get(step.name)) {
             (Some(outcome), _) => {
-                row(step.name, outcome, if step.is_background { "  background" } else { "" })
+                row(step.name, outcome, if step.is_background() { "  background" } else { "" })
             }
             (None, Some(outcome)) => row(step.name, outcome, "  earlier run"),
             (None, None) if step.needs_kvm && !has_kvm => println!("{:<23} skipped: no KVM", step.name),

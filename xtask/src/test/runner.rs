@@ -1,8 +1,7 @@
 //! Runs each step of `cargo xtask test` in its own process, so that it has the build settings, its own priority and a
 //! measurable CPU time.
 //!
-//! Foreground steps run one after the other, and so do background steps. A failure ends the run, unless the step is a
-//! long one.
+//! The steps of each lane run one after the other. A failure ends the run, unless the step is a long one.
 
 use super::record::{self, Outcome, Records};
 use super::step::{Step, Tier};
@@ -77,7 +76,7 @@ pub fn exit_with_parent() {
     });
 }
 
-/// The test step that is running in the background. Dropping this cancels it.
+/// A test step that is running in the background. Dropping this cancels it.
 struct Background {
     step: &'static Step,
     pid: u32,
@@ -99,8 +98,8 @@ struct Runner<'a> {
     /// The directory for the output of background steps.
     logs: PathBuf,
     is_foreground_busy: bool,
-    background: Option<Background>,
-    /// Background test steps that wait for the running background step to end.
+    background: Vec<Background>,
+    /// Background test steps that wait for another background step to end.
     queued: VecDeque<&'static Step>,
     /// Finished background test steps whose logs are still to be printed, once no foreground step is running.
     unprinted: Vec<&'static Step>,
@@ -110,7 +109,7 @@ struct Runner<'a> {
 impl<'a> Runner<'a> {
     fn new(command: &'a dyn Fn(&Step) -> Command, logs: PathBuf) -> Self {
         let (queued, unprinted, ended) = (VecDeque::new(), Vec::new(), mpsc::channel());
-        Self { command, logs, is_foreground_busy: false, background: None, queued, unprinted, ended }
+        Self { command, logs, is_foreground_busy: false, background: Vec::new(), queued, unprinted, ended }
     }
 
     fn run(
@@ -122,14 +121,15 @@ impl<'a> Runner<'a> {
         let mut outcomes = Vec::new();
         loop {
             self.start_ready(&mut waiting)?;
-            if !self.is_foreground_busy && self.background.is_none() {
+            if !self.is_foreground_busy && self.background.is_empty() {
                 return Ok(outcomes);
             }
             let (step, outcome) = self.ended.1.recv().context("wait for a step")?;
             let outcome = outcome.with_context(|| format!("wait for the step {}", step.name))?;
-            if !step.is_background {
+            if !step.is_background() {
                 self.is_foreground_busy = false;
-            } else if self.background.take().is_some() {
+            } else if let Some(index) = self.background.iter().position(|it| it.step.name == step.name) {
+                self.background.remove(index);
                 self.unprinted.push(step);
             } else {
                 // This background step was cancelled, so record no outcome for it.
@@ -142,7 +142,7 @@ impl<'a> Runner<'a> {
                 // finish, so that it can clean up.
                 waiting.clear();
                 self.queued.clear();
-                self.background = None;
+                self.background.clear();
             }
         }
     }
@@ -151,17 +151,19 @@ impl<'a> Runner<'a> {
     fn start_ready(&mut self, waiting: &mut VecDeque<&'static Step>) -> Result<()> {
         if !self.is_foreground_busy {
             self.print_logs()?;
-            while let Some(step) = waiting.pop_front_if(|step| step.is_background) {
+            while let Some(step) = waiting.pop_front_if(|step| step.is_background()) {
                 self.queued.push_back(step);
             }
         }
-        if self.background.is_none()
-            && let Some(step) = self.queued.pop_front()
-        {
-            self.start_background(step)?;
+        for step in std::mem::take(&mut self.queued) {
+            if self.is_blocked(step) {
+                self.queued.push_back(step);
+            } else {
+                self.start_background(step)?;
+            }
         }
         let next = waiting.pop_front_if(|step| !self.is_foreground_busy && !self.is_blocked(step));
-        if let Some(background) = self.background.as_ref().filter(|it| it.step.tier != Tier::Long) {
+        for background in self.background.iter().filter(|it| it.step.tier != Tier::Long) {
             let is_alone = !self.is_foreground_busy && next.is_none();
             background.set_session_nice(if is_alone { NICE_NORMAL } else { NICE_IDLE });
         }
@@ -173,10 +175,10 @@ impl<'a> Runner<'a> {
         Ok(())
     }
 
-    /// Returns whether the foreground test step `step` must wait for an unfinished background step.
+    /// Returns whether `step` must wait for an unfinished background step.
     fn is_blocked(&self, step: &Step) -> bool {
         let mut unfinished = self.background.iter().map(|it| it.step).chain(self.queued.iter().copied());
-        unfinished.any(|other| step.is_exclusive || step.needs.contains(&other.name))
+        unfinished.any(|other| step.waits_for(other))
     }
 
     fn start_background(&mut self, step: &'static Step) -> Result<()> {
@@ -187,12 +189,12 @@ impl<'a> Runner<'a> {
         }
         let mut command = (self.command)(step);
         command.stdin(Stdio::piped()).stdout(log.try_clone()?).stderr(log);
-        command.env(LOCK_VARIABLE, self.logs.join("background.lock"));
+        command.env(LOCK_VARIABLE, path.with_extension("lock"));
         let policy = if step.tier == Tier::Long { libc::SCHED_OTHER } else { libc::SCHED_IDLE };
         // SAFETY: between fork and exec, `enter_session` only makes two system calls and does not allocate.
         unsafe { command.pre_exec(move || enter_session(policy)) };
         let (pid, stdin) = self.spawn(step, &mut command)?;
-        self.background = Some(Background { step, pid, _stdin: stdin });
+        self.background.push(Background { step, pid, _stdin: stdin });
         Ok(())
     }
 
@@ -249,6 +251,7 @@ fn wait(pid: u32, start: Instant, skips: &Path) -> io::Result<Outcome> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::test::step::Lane;
 
     /// Creates a test step whose description holds the shell script to run.
     const fn script(name: &'static str, script: &'static str) -> Step {
@@ -281,6 +284,19 @@ mod tests {
             script("e", "[ -e b ]").exclusive(),
         ];
         assert_eq!(results(&STEPS), "a b c d e");
+    }
+
+    #[test]
+    fn background_lanes_run_concurrently_and_respect_dependencies() {
+        static STEPS: [Step; 6] = [
+            script("a", "until [ -e c ]; do sleep 0.01; done; sleep 0.1; touch a").background(),
+            script("b", "[ -e a ] && sleep 0.1 && touch b").background(),
+            script("c", "touch c").lane(Lane::Campaigns),
+            script("d", "[ -e b ] && touch d").lane(Lane::Campaigns).needs(&["b"]),
+            script("e", "[ -e d ] && sleep 0.1 && touch e").lane(Lane::Campaigns),
+            script("f", "[ -e e ]").exclusive(),
+        ];
+        assert_eq!(results(&STEPS), "a b c d e f");
     }
 
     #[test]

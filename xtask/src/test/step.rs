@@ -13,6 +13,16 @@ pub enum Tier {
     Long,
 }
 
+/// A queue of steps that run one after the other, beside those of the other lanes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Lane {
+    Foreground,
+    /// A long step gets its fair share of the CPUs. Any other has idle priority, and must have no real-time deadline.
+    Background,
+    /// A second background lane, for chaos campaigns. Each uses about half a CPU.
+    Campaigns,
+}
+
 /// One step of the repository's `cargo xtask` test run.
 #[derive(Debug)]
 pub struct Step {
@@ -28,9 +38,7 @@ pub struct Step {
     pub tools: &'static [&'static str],
     /// Whether a run with this step is refused without root.
     pub needs_root: bool,
-    /// Whether this test step runs in the background while later steps run. A long step then gets its fair share of the
-    /// CPUs. Any other has idle priority, and must have no real-time deadline.
-    pub is_background: bool,
+    pub lane: Lane,
     /// Whether this test step starts only after all test steps running in the background have ended.
     pub is_exclusive: bool,
     /// Whether the test step is skipped on a machine without KVM.
@@ -39,7 +47,7 @@ pub struct Step {
 
 impl Step {
     pub const fn new(name: &'static str, about: &'static str, run: fn() -> Result<()>) -> Self {
-        let (needs_root, is_background, is_exclusive, needs_kvm) = (false, false, false, false);
+        let (needs_root, is_exclusive, needs_kvm) = (false, false, false);
         Self {
             name,
             about,
@@ -48,7 +56,7 @@ impl Step {
             tier: Tier::Default,
             tools: &[],
             needs_root,
-            is_background,
+            lane: Lane::Foreground,
             is_exclusive,
             needs_kvm,
         }
@@ -75,7 +83,11 @@ impl Step {
     }
 
     pub const fn background(self) -> Self {
-        Self { is_background: true, ..self }
+        self.lane(Lane::Background)
+    }
+
+    pub const fn lane(self, lane: Lane) -> Self {
+        Self { lane, ..self }
     }
 
     pub const fn exclusive(self) -> Self {
@@ -84,6 +96,15 @@ impl Step {
 
     pub const fn only_with_kvm(self) -> Self {
         Self { needs_kvm: true, ..self }
+    }
+
+    pub fn is_background(&self) -> bool {
+        self.lane != Lane::Foreground
+    }
+
+    /// Returns whether this step may start only after the step `earlier` has ended.
+    pub fn waits_for(&self, earlier: &Self) -> bool {
+        self.is_exclusive || self.lane == earlier.lane || self.needs.contains(&earlier.name)
     }
 
     /// Returns whether this test step is one of `steps`, comparing by name.
