@@ -204,14 +204,19 @@ fn tap() -> Result<OwnedFd> {
 }
 
 /// Hot-plugs the second disk as soon as the guest has released the previous one.
-fn replace_disk(guest: &mut Guest, name: &str, disk: Arc<dyn BlockBackend>) -> Result<()> {
-    wait(guest, "a free slot", move |machine| machine.plug_disk(1, name, disk.clone()).is_ok())?;
+fn replace_disk(guest: &mut Guest, name: &str, disk: &Arc<impl BlockBackend + 'static>) -> Result<()> {
+    let deadline = Instant::now() + GUEST_TIMEOUT;
+    while let Err(error) = guest.machine.plug_disk(1, name, disk.clone()) {
+        let is_pending = error.to_string().contains("has not yet noticed");
+        ensure!(is_pending && Instant::now() < deadline, "plug the disk {name}: {error}\n{}", guest.text());
+        std::thread::park_timeout(POLL);
+    }
     expect_disk(guest, name)
 }
 
 /// Removes a disk by force while guest programs keep reading it despite the errors. None of their reads may hang.
 fn remove_busy_disk(guest: &mut Guest) -> Result<()> {
-    replace_disk(guest, "busy", FileDisk::scratch(1024)?)?;
+    replace_disk(guest, "busy", &FileDisk::scratch(1024)?)?;
     let read = "dd if=/dev/vdb of=/dev/null iflag=direct conv=noerror 2> /dev/null";
     guest.command(&format!("dmesg -n 1; for _ in 1 2 3 4; do ({read} &); done"))?;
     guest.command("until [ $(ls -l /proc/*/fd/0 2>&1 | grep -c vdb) = 4 ]; do usleep 10000; done")?;
@@ -231,7 +236,7 @@ fn remove_busy_disk(guest: &mut Guest) -> Result<()> {
 /// accept a new disk in the same PCI slot.
 fn pulled_disk(guest: &mut Guest) -> Result<()> {
     let slow = Arc::new(SlowDisk::new(FileDisk::scratch(8)?));
-    replace_disk(guest, "slow", slow.clone())?;
+    replace_disk(guest, "slow", &slow)?;
     slow.hold();
     let read = "dd if=/dev/vdb of=/dev/null bs=4k count=1 skip=64 iflag=direct 2> /dev/null; echo READ ENDED";
     guest.command(&format!("(sh -c '{read}' < /dev/null &)"))?;
@@ -241,7 +246,7 @@ fn pulled_disk(guest: &mut Guest) -> Result<()> {
     slow.fail();
     guest.expect("READ ENDED")?;
     guest.command("while [ -e /sys/block/vdb ]; do usleep 10000; done")?;
-    replace_disk(guest, "third", FileDisk::scratch(8)?)?;
+    replace_disk(guest, "third", &FileDisk::scratch(8)?)?;
     // I/O errors of the removed disk are expected, so check only for warnings, bugs and hangs.
     let complaints =
         guest.command("dmesg -r | grep -E 'WARNING:|BUG:|Call Trace|blocked for more' || true")?;
