@@ -109,6 +109,15 @@ impl Client {
     }
 }
 
+/// Runs a Python script with the address of a new pool's host as its argument, and returns its output.
+fn run_python_client(script: &str, limit: Duration) -> Result<String> {
+    let _turn = in_turn();
+    let pool = Pool::builder().hosts(1).timing(Timing::Fast).start()?;
+    let mut python = skip::command("python3");
+    python.args(["-c", script, &pool.host(0).address().to_string()]);
+    Ok(output::run(&mut python, limit)?.ok()?.stdout)
+}
+
 /// Unlike curl, Python reads no response while it sends.
 const SEND_THEN_READ: &str = r#"
 import http.client, ssl, sys
@@ -121,11 +130,7 @@ for body, headers in (large, {}), (iter([large]), {}), (large, {"connection": "c
 
 #[test]
 fn a_client_that_sends_a_large_body_before_it_reads_gets_the_refusal() -> Result<()> {
-    let _turn = in_turn();
-    let pool = Pool::builder().hosts(1).timing(Timing::Fast).start()?;
-    let mut python = skip::command("python3");
-    python.args(["-c", SEND_THEN_READ, &pool.host(0).address().to_string()]);
-    assert_eq!(output::run(&mut python, SOON)?.ok()?.stdout, "401\n".repeat(3));
+    assert_eq!(run_python_client(SEND_THEN_READ, SOON)?, "401\n".repeat(3));
     Ok(())
 }
 
@@ -145,11 +150,7 @@ except OSError:
 #[test]
 #[ignore = "waits for 30 s: `cargo xtask test --long`"]
 fn a_refused_client_that_keeps_sending_is_disconnected() -> Result<()> {
-    let _turn = in_turn();
-    let pool = Pool::builder().hosts(1).timing(Timing::Fast).start()?;
-    let mut python = skip::command("python3");
-    python.args(["-c", SEND_FOREVER, &pool.host(0).address().to_string()]);
-    assert_eq!(output::run(&mut python, Duration::from_secs(60))?.ok()?.stdout, "401\nclosed\n");
+    assert_eq!(run_python_client(SEND_FOREVER, Duration::from_secs(60))?, "401\nclosed\n");
     Ok(())
 }
 
