@@ -25,7 +25,7 @@ pub const TIMES_VARIABLE: &str = "POOL_TESTS_TIMES";
 const POOLS_DEFAULT_MAX: usize = 8;
 
 /// Maximum number of test pools that this process runs at the same time.
-static POOLS: LazyLock<usize> = LazyLock::new(|| match std::env::var(POOLS_VARIABLE) {
+pub static POOLS: LazyLock<usize> = LazyLock::new(|| match std::env::var(POOLS_VARIABLE) {
     Ok(text) => text.parse().ok().filter(|pools| *pools >= 2).expect("POOL_TESTS_POOLS is at least 2"),
     Err(_) => {
         std::thread::available_parallelism().map_or(2, |cores| (cores.get() + 1).min(POOLS_DEFAULT_MAX))

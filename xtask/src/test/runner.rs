@@ -5,7 +5,7 @@
 
 use super::record::{self, Outcome, Records};
 use super::step::{Step, Tier};
-use ::tests::turn::{LOCK_VARIABLE, TIMES_VARIABLE};
+use ::tests::turn::{LOCK_VARIABLE, POOLS, POOLS_VARIABLE, TIMES_VARIABLE};
 use anyhow::{Context, Result};
 use nix::libc;
 use nix::sys::signal::{Signal, killpg};
@@ -169,7 +169,12 @@ impl<'a> Runner<'a> {
         }
         if let Some(step) = next {
             println!("── {}", step.name);
-            self.spawn(step, &mut (self.command)(step))?;
+            let mut command = (self.command)(step);
+            // A long step in the background does not yield its CPU.
+            if self.background.iter().any(|it| it.step.tier == Tier::Long) {
+                command.env(POOLS_VARIABLE, (*POOLS - 1).max(2).to_string());
+            }
+            self.spawn(step, &mut command)?;
             self.is_foreground_busy = true;
         }
         Ok(())
@@ -263,7 +268,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let command = |step: &Step| {
             let mut command = Command::new("timeout");
-            command.args(["60", "sh", "-c", step.about]).current_dir(&dir);
+            command.args(["60", "sh", "-c", step.about]).current_dir(&dir).env_remove(POOLS_VARIABLE);
             command
         };
         let runner = Runner::new(&command, dir.path().to_owned());
@@ -324,6 +329,16 @@ mod tests {
             script("a", "chrt -p $$ | grep IDLE").background(),
             script("b", "until [ -e c ]; do sleep 0.01; done; chrt -p $$ | grep OTHER").background().long(),
             script("c", "touch c").long(),
+        ];
+        assert_eq!(results(&STEPS), "a b c");
+    }
+
+    #[test]
+    fn the_number_of_pools_is_limited_only_beside_a_long_step() {
+        static STEPS: [Step; 3] = [
+            script("a", "until [ -e b ]; do sleep 0.01; done").background().long(),
+            script("b", "touch b; [ $POOL_TESTS_POOLS -ge 2 ]").long(),
+            script("c", "! printenv POOL_TESTS_POOLS").long().exclusive(),
         ];
         assert_eq!(results(&STEPS), "a b c");
     }

@@ -3,13 +3,14 @@
 use super::support::{Guest, builder, fails_with, wait_output};
 use anyhow::Result;
 use tests::Link;
-use tests::in_turn;
+use tests::alone;
 use tests::wait::PATIENCE;
 
 #[test]
 #[ignore = "needs six hosts: `cargo xtask test --long`"]
 fn two_rooms_with_a_witness_survive_the_loss_of_either() -> Result<()> {
-    let _turn = in_turn();
+    // This pool needs most of a CPU. With much less, its leader misses heartbeats.
+    let _turn = alone();
     let mut pool = builder().hosts(4).start()?;
     for (name, host) in [("web", "h1"), ("db", "h4")] {
         Guest::start(&pool, name, host)?;
