@@ -29,7 +29,7 @@ const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
 /// The reason why a body could not be translated. The service sees only an interrupted request.
 pub type BodyFailure = Arc<OnceLock<Failure>>;
 
-/// Buffers a small body. A refusal that leaves a body unread resets the connection, and the client may miss it.
+/// Buffers a small body. A refusal that leaves a body unread resets an HTTP/2 stream, and the client may miss it.
 pub async fn receive_if_small(request: Request<Body>) -> Result<Request<Body>, Failure> {
     if request.body().size_hint().exact().is_none_or(|bytes| bytes > ANONYMOUS_BYTES_MAX as u64) {
         return Ok(request);
