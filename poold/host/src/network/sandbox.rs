@@ -4,6 +4,7 @@ use super::programs::run;
 use nix::sched::{CloneFlags, setns, unshare};
 use std::{
     fs::File,
+    io::ErrorKind,
     net::{SocketAddr, UdpSocket},
     os::fd::AsRawFd as _,
     time::{Duration, Instant},
@@ -85,6 +86,18 @@ impl Peer {
         std::thread::scope(|scope| scope.spawn(enter).join().unwrap())
     }
 
+    /// Binds a socket in this namespace as soon as the address is free. A closed socket stays bound while another test's
+    /// child process holds a copy of it, between fork and exec.
+    pub fn bind(&self, address: &str) -> UdpSocket {
+        let begun = Instant::now();
+        loop {
+            match self.run(|| UdpSocket::bind(address)) {
+                Err(error) if error.kind() == ErrorKind::AddrInUse && begun.elapsed() < PATIENCE => {}
+                bound => return bound.unwrap_or_else(|error| panic!("bind {address}: {error}")),
+            }
+        }
+    }
+
     /// Returns whether a datagram reaches `server` at `address`. If so, asserts that the reply arrives too.
     pub fn reaches(&self, server: &Self, address: &str) -> bool {
         self.reaches_as(server, address, address)
@@ -106,11 +119,22 @@ impl Peer {
         address: &str,
         bound: &str,
     ) -> Option<(UdpSocket, UdpSocket, SocketAddr)> {
-        let server = server.run(|| UdpSocket::bind(bound).unwrap());
-        let client = self.run(|| UdpSocket::bind("0.0.0.0:0").unwrap());
+        let server = server.bind(bound);
+        let client = self.bind("0.0.0.0:0");
         client.send_to(b"request", address).unwrap();
         server.set_read_timeout(Some(DELIVERY)).unwrap();
         let (_, from) = server.recv_from(&mut [0; 8]).ok()?;
         Some((client, server, from))
     }
+}
+
+#[test]
+fn an_address_is_bound_again_while_another_thread_starts_programs() {
+    in_namespace(|| {
+        let (peer, programs) = (Peer::here(), std::thread::spawn(|| (0..100).for_each(|_| drop(sh(":")))));
+        while !programs.is_finished() {
+            assert_eq!(peer.bind("0.0.0.0:7").local_addr().unwrap().port(), 7);
+        }
+        programs.join().unwrap();
+    });
 }

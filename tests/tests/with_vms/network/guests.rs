@@ -215,7 +215,9 @@ fn on_a_lan_with_its_own_dhcp_server_a_guest_is_found_by_its_packets() -> Result
 
 /// Returns whether a datagram sent from namespace `from` arrives at `address` in namespace `at`.
 fn arrives(from: &str, at: &str, address: &'static str) -> Result<bool> {
-    let server = within(at, move || Ok(UdpSocket::bind(address)?))?;
+    // A child process of another test holds the previous socket until it calls exec.
+    let bind = || within(at, move || Ok(Some(UdpSocket::bind(address)?)));
+    let server = wait_until(PATIENCE, "the address is free", bind)?;
     server.set_read_timeout(Some(Duration::from_millis(200)))?;
     within(from, move || Ok(UdpSocket::bind("0.0.0.0:0")?.send_to(b"hello", address)?))?;
     Ok(server.recv(&mut [0; 8]).is_ok())

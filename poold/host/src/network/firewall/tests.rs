@@ -18,7 +18,7 @@ use pool_state::{
     state::{Ipv6Mode, Network, NetworkAddressing, NetworkLink},
 };
 use proto::HostId;
-use std::{fs, net::UdpSocket};
+use std::fs;
 use tempfile::TempDir;
 
 const LAB: NetworkId = NetworkId(7);
@@ -337,7 +337,7 @@ fn a_steady_udp_flow_follows_the_changes_of_its_forward() {
     in_namespace(|| {
         let mut host = Host::new();
         host.pass();
-        let bind = |peer: &Peer| peer.run(|| UdpSocket::bind("0.0.0.0:7").unwrap());
+        let bind = |peer: &Peer| peer.bind("0.0.0.0:7");
         let (client, servers) = (bind(&host.lan), [2, 3].map(|last| (last, bind(&guest(7, last)))));
         servers.iter().for_each(|(_, server)| server.set_read_timeout(Some(DELIVERY)).unwrap());
         let receiver = || {
@@ -370,7 +370,7 @@ fn a_daemon_restart_keeps_the_udp_flows_of_the_administrators_own_rules() {
         nft(
             "table ip own { chain pre { type nat hook prerouting priority dstnat; udp dport 70 dnat to 10.7.0.2:7; }; }",
         );
-        let bind = |peer: &Peer| peer.run(|| UdpSocket::bind("0.0.0.0:7").unwrap());
+        let bind = |peer: &Peer| peer.bind("0.0.0.0:7");
         let (client, server) = (bind(&host.lan), bind(&guest(7, 2)));
         [&client, &server].iter().for_each(|it| it.set_read_timeout(Some(DELIVERY)).unwrap());
         client.send_to(b"request", "192.0.2.1:70").unwrap();
