@@ -52,8 +52,7 @@ pub use world::World;
 use mix::any_steps;
 use sim_core::random::Random;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::thread::JoinHandle;
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 use storage::simulation::histories::{NO_END, catch_panics, shorten, with_time_limit};
 
@@ -135,30 +134,22 @@ impl SearchState {
     }
 }
 
-/// Runs histories on all CPUs, starting at seed `first`, until one fails, `seeds` histories have run, or `time` has
-/// elapsed. `without` names a rule to disable; a history that terminates only with that rule then also counts as a
-/// failure.
+/// Runs histories on all CPUs, starting at seed `first`, until one fails or `seeds` histories have run. `without` names
+/// a rule to disable; a history that terminates only with that rule then also counts as a failure.
 #[must_use]
-pub fn search(first: u64, seeds: u64, time: Duration, without: Option<Rule>) -> Search {
-    let hunt = Arc::new(SearchState {
+pub fn search(first: u64, seeds: u64, without: Option<Rule>) -> Search {
+    let hunt = SearchState {
         next: AtomicU64::new(first),
         end: first.saturating_add(seeds),
         is_over: AtomicBool::new(false),
         found: Mutex::default(),
-    });
-    let begun = Instant::now();
-    let begin = |_| {
-        let hunt = hunt.clone();
-        std::thread::spawn(move || hunt.play(without))
     };
-    let players: Vec<JoinHandle<()>> =
-        (0..std::thread::available_parallelism().map_or(1, usize::from)).map(begin).collect();
-    while !players.iter().all(JoinHandle::is_finished) {
-        if begun.elapsed() >= time {
-            hunt.is_over.store(true, Ordering::Relaxed);
+    let begun = Instant::now();
+    std::thread::scope(|scope| {
+        for _ in 0..std::thread::available_parallelism().map_or(1, usize::from) {
+            scope.spawn(|| hunt.play(without));
         }
-        std::thread::sleep(Duration::from_millis(5));
-    }
+    });
     let histories = hunt.next.load(Ordering::Relaxed).min(hunt.end) - first;
     let found = locked(&hunt.found).take();
     Search { histories, took: begun.elapsed(), found }

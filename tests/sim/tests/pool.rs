@@ -3,15 +3,14 @@
 
 use pool_state::safety::Rule as PoolRule;
 use sim::{Rule, Source, Step, World, explain, run, search};
-use std::time::Duration;
 use storage::safety::Rule as StoreRule;
 use storage::simulation::histories::env_number;
 
 /// Number of random simulation histories that a normal test run executes.
 const HISTORIES: u64 = 50;
 
-/// Time within which the simulation must find a failure when a safety rule is disabled.
-const SEARCH_TIMEOUT: Duration = Duration::from_secs(60);
+/// Number of histories within which the simulation must find a failure when a safety rule is disabled.
+const SEARCH_HISTORIES: u64 = 4_000;
 
 /// Seeds from which the simulation starts its searches for a failure while one safety rule is disabled.
 const FIRST_SEEDS: [u64; 3] = [0, 1_000_000, 2_000_000];
@@ -38,7 +37,7 @@ fn nothing_that_was_acknowledged_is_lost_whatever_hosts_disks_and_people_do() {
     log_to_stderr();
     let (first, seeds, without) =
         (env_number("SIM_SEED").unwrap_or(0), env_number("SIM_SEEDS").unwrap_or(HISTORIES), without());
-    let search = search(first, seeds, Duration::MAX, without);
+    let search = search(first, seeds, without);
     eprintln!("{} histories in {:?}", search.histories, search.took);
     if let Some((seed, error)) = search.found {
         eprintln!("seed {seed}: {error}");
@@ -65,7 +64,7 @@ fn a_volume_waits_for_a_host_that_is_not_back_after_a_blackout_and_says_so() {
 /// absent host down.
 #[test]
 fn a_volume_that_is_reopened_after_two_power_cuts_names_the_absent_host() {
-    assert_eq!(search(2620, 1, Duration::MAX, None).found, None);
+    assert_eq!(search(2620, 1, None).found, None);
 }
 
 const FILL: Step = Step::Fill { volume: 0, times: 1 };
@@ -140,6 +139,33 @@ fn a_new_replica_of_a_clone_gets_the_writes_from_before_a_recovery() {
     }
 }
 
+/// Only one in about 2,000 random histories needs this rule.
+#[test]
+fn replicas_of_a_clone_agree_on_block_versions_after_a_restart_and_a_revert() {
+    let steps = [
+        Step::Create { replicas: 3 },
+        Step::Fill { volume: 1, times: 8 },
+        Step::Import,
+        Step::Snapshot { volume: 1 },
+        Step::Clone { volume: 1, snapshot: 0 },
+        Step::Close { volume: 7 },
+        Step::Delete { volume: 8 },
+        Step::Snapshot { volume: 3 },
+        Step::Snapshot { volume: 3 },
+        Step::Stop { host: 2, steps: 7 },
+        Step::Write { volume: 3, first: 9, count: 1, zero: false },
+        Step::Stop { host: 2, steps: 6 },
+        Step::Revert { volume: 3, snapshot: 13 },
+        WAIT,
+        Step::Import,
+        Step::DeleteSnapshot { volume: 3, snapshot: 13 },
+    ];
+    let play = || run(2_003_867, &steps);
+    assert_eq!(play(), Ok(()));
+    let without = Rule::Store(StoreRule::CloneRemembersItsStart).taken_out(play);
+    assert!(without.as_ref().is_err_and(|error| error.contains("BlockVersion")), "{without:?}");
+}
+
 #[test]
 fn a_replica_that_was_replaced_does_not_block_its_successor() {
     let steps = [Step::Create { replicas: 2 }, FILL, Step::Outlast { volume: 0 }];
@@ -168,11 +194,11 @@ fn new_replicas_of_a_linked_clone_and_discarded_volumes_take_no_space() {
 #[test]
 #[ignore = "long: `cargo xtask test --long` runs it"]
 fn each_rule_of_the_pool_is_needed() {
-    let patience = Duration::from_secs(env_number("SIM_SECONDS").unwrap_or(SEARCH_TIMEOUT.as_secs()));
+    let histories = env_number("SIM_SEEDS").unwrap_or(SEARCH_HISTORIES);
     let mut missed = Vec::new();
     let rules: Vec<Rule> = without().map_or_else(|| Rule::all().collect(), |rule| vec![rule]);
     for (rule, first) in rules.into_iter().flat_map(|rule| FIRST_SEEDS.map(|first| (rule, first))) {
-        let search = search(first, u64::MAX, patience, Some(rule));
+        let search = search(first, histories, Some(rule));
         eprintln!("{rule:?}: {} histories, {:?}: {:?}", search.histories, search.took, search.found);
         if search.found.is_none() {
             missed.push((rule, first));

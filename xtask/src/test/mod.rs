@@ -424,8 +424,7 @@ fn long_q35(filters: &[&str]) -> Result<()> {
     suites::end_to_end(&END_TO_END, &[&["--ignored"], filters].concat())
 }
 
-/// Runs the long simulations. Their search for failures has a time limit, so they are built optimised, including
-/// `pool-state`.
+/// Runs the long simulations. They play thousands of histories, so they are built optimised, including `pool-state`.
 fn long_simulations() -> Result<()> {
     let mut test = Profile::Release.cargo("test");
     test.args(["--config", "profile.release.package.pool-state.opt-level=3"]);
