@@ -51,8 +51,8 @@ pub use world::World;
 
 use mix::any_steps;
 use sim_core::random::Random;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 use storage::simulation::histories::{NO_END, catch_panics, shorten, with_time_limit};
 
@@ -104,17 +104,12 @@ fn compare(rule: Rule, play: impl Fn() -> Result<(), String>) -> Result<(), Stri
 struct SearchState {
     next: AtomicU64,
     end: u64,
-    is_over: AtomicBool,
-    found: Mutex<Option<(u64, String)>>,
-}
-
-fn locked<T>(value: &Mutex<T>) -> MutexGuard<'_, T> {
-    value.lock().unwrap_or_else(PoisonError::into_inner)
+    found: OnceLock<(u64, String)>,
 }
 
 impl SearchState {
     fn play(&self, without: Option<Rule>) {
-        while !self.is_over.load(Ordering::Relaxed) {
+        while self.found.get().is_none() {
             let seed = self.next.fetch_add(1, Ordering::Relaxed);
             if seed >= self.end {
                 return;
@@ -123,14 +118,9 @@ impl SearchState {
             // Use no timeout if all safety rules are enabled: every history terminates, and any can be slow on a busy
             // machine.
             if let Err(error) = without.map_or_else(play, |rule| compare(rule, play)) {
-                self.note(seed, error);
+                self.found.get_or_init(|| (seed, error));
             }
         }
-    }
-
-    fn note(&self, seed: u64, error: String) {
-        locked(&self.found).get_or_insert((seed, error));
-        self.is_over.store(true, Ordering::Relaxed);
     }
 }
 
@@ -138,12 +128,8 @@ impl SearchState {
 /// a rule to disable; a history that terminates only with that rule then also counts as a failure.
 #[must_use]
 pub fn search(first: u64, seeds: u64, without: Option<Rule>) -> Search {
-    let hunt = SearchState {
-        next: AtomicU64::new(first),
-        end: first.saturating_add(seeds),
-        is_over: AtomicBool::new(false),
-        found: Mutex::default(),
-    };
+    let hunt =
+        SearchState { next: AtomicU64::new(first), end: first.saturating_add(seeds), found: OnceLock::new() };
     let begun = Instant::now();
     std::thread::scope(|scope| {
         for _ in 0..std::thread::available_parallelism().map_or(1, usize::from) {
@@ -151,8 +137,7 @@ pub fn search(first: u64, seeds: u64, without: Option<Rule>) -> Search {
         }
     });
     let histories = hunt.next.load(Ordering::Relaxed).min(hunt.end) - first;
-    let found = locked(&hunt.found).take();
-    Search { histories, took: begun.elapsed(), found }
+    Search { histories, took: begun.elapsed(), found: hunt.found.into_inner() }
 }
 
 /// Result of a seed search.

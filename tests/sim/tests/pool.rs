@@ -73,8 +73,13 @@ const WAIT: Step = Step::Wait { long: false };
 /// Asserts that a history passes with `rule` and fails without it, with a message that contains `error`.
 #[track_caller]
 fn needs(rule: Rule, steps: &[Step], error: &str) {
-    assert_eq!(run(7, steps), Ok(()));
-    let without = rule.taken_out(|| run(7, steps));
+    needs_with_seed(7, rule, steps, error);
+}
+
+#[track_caller]
+fn needs_with_seed(seed: u64, rule: Rule, steps: &[Step], error: &str) {
+    assert_eq!(run(seed, steps), Ok(()));
+    let without = rule.taken_out(|| run(seed, steps));
     assert!(without.as_ref().is_err_and(|found| found.contains(error)), "without {rule:?}: {without:?}");
 }
 
@@ -139,7 +144,7 @@ fn a_new_replica_of_a_clone_gets_the_writes_from_before_a_recovery() {
     }
 }
 
-/// Only one in about 2,000 random histories needs this rule.
+/// Random histories rarely need this rule.
 #[test]
 fn replicas_of_a_clone_agree_on_block_versions_after_a_restart_and_a_revert() {
     let steps = [
@@ -160,10 +165,7 @@ fn replicas_of_a_clone_agree_on_block_versions_after_a_restart_and_a_revert() {
         Step::Import,
         Step::DeleteSnapshot { volume: 3, snapshot: 13 },
     ];
-    let play = || run(2_003_867, &steps);
-    assert_eq!(play(), Ok(()));
-    let without = Rule::Store(StoreRule::CloneRemembersItsStart).taken_out(play);
-    assert!(without.as_ref().is_err_and(|error| error.contains("BlockVersion")), "{without:?}");
+    needs_with_seed(2_003_867, Rule::Store(StoreRule::CloneRemembersItsStart), &steps, "BlockVersion");
 }
 
 #[test]
