@@ -16,7 +16,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::sync::Arc;
 use std::time::Instant;
 use types::{ByteCount, MacAddress};
-use vmm::{GuestExit, Machine};
+use vmm::{GuestExit, Machine, MachineError};
 
 /// Kernel arguments that blacklist virtio-mmio, and online hot-plugged memory as movable so that it can be unplugged
 /// again.
@@ -103,7 +103,7 @@ pub fn run() -> Result<Value> {
 }
 
 /// Polls the VM until the predicate `has_come` returns true, or fails after a timeout.
-fn wait(guest: &Guest, what: &str, has_come: impl Fn(&Machine) -> bool) -> Result<()> {
+fn wait(guest: &Guest, what: &str, mut has_come: impl FnMut(&Machine) -> bool) -> Result<()> {
     let deadline = Instant::now() + GUEST_TIMEOUT;
     while !has_come(&guest.machine) {
         let plugged = guest.machine.plugged();
@@ -205,12 +205,12 @@ fn tap() -> Result<OwnedFd> {
 
 /// Hot-plugs the second disk as soon as the guest has released the previous one.
 fn replace_disk(guest: &mut Guest, name: &str, disk: &Arc<impl BlockBackend + 'static>) -> Result<()> {
-    let deadline = Instant::now() + GUEST_TIMEOUT;
-    while let Err(error) = guest.machine.plug_disk(1, name, disk.clone()) {
-        let is_pending = error.to_string().contains("has not yet noticed");
-        ensure!(is_pending && Instant::now() < deadline, "plug the disk {name}: {error}\n{}", guest.text());
-        std::thread::park_timeout(POLL);
-    }
+    let mut plugged = Ok(());
+    wait(guest, "the guest to release the slot", |machine| {
+        plugged = machine.plug_disk(1, name, disk.clone());
+        !matches!(plugged, Err(MachineError::Slot(_)))
+    })?;
+    plugged.with_context(|| format!("plug the disk {name}"))?;
     expect_disk(guest, name)
 }
 
