@@ -92,7 +92,9 @@ impl Peer {
         let begun = Instant::now();
         loop {
             match self.run(|| UdpSocket::bind(address)) {
-                Err(error) if error.kind() == ErrorKind::AddrInUse && begun.elapsed() < PATIENCE => {}
+                Err(error) if error.kind() == ErrorKind::AddrInUse && begun.elapsed() < PATIENCE => {
+                    std::thread::sleep(Duration::from_millis(1));
+                }
                 bound => return bound.unwrap_or_else(|error| panic!("bind {address}: {error}")),
             }
         }
