@@ -97,6 +97,7 @@ struct Runner<'a> {
     command: &'a dyn Fn(&Step) -> Command,
     /// The directory for the output of background steps.
     logs: PathBuf,
+    pools_beside_long_step: usize,
     is_foreground_busy: bool,
     background: Vec<Background>,
     /// Background test steps that wait for another background step to end.
@@ -109,7 +110,17 @@ struct Runner<'a> {
 impl<'a> Runner<'a> {
     fn new(command: &'a dyn Fn(&Step) -> Command, logs: PathBuf) -> Self {
         let (queued, unprinted, ended) = (VecDeque::new(), Vec::new(), mpsc::channel());
-        Self { command, logs, is_foreground_busy: false, background: Vec::new(), queued, unprinted, ended }
+        let pools_beside_long_step = reduced_pools(*POOLS, std::env::var_os(POOLS_VARIABLE).is_some());
+        Self {
+            command,
+            logs,
+            pools_beside_long_step,
+            is_foreground_busy: false,
+            background: Vec::new(),
+            queued,
+            unprinted,
+            ended,
+        }
     }
 
     fn run(
@@ -172,7 +183,7 @@ impl<'a> Runner<'a> {
             let mut command = (self.command)(step);
             // A long step in the background does not yield its CPU.
             if self.background.iter().any(|it| it.step.tier == Tier::Long) {
-                command.env(POOLS_VARIABLE, (*POOLS - 1).max(2).to_string());
+                command.env(POOLS_VARIABLE, self.pools_beside_long_step.to_string());
             }
             self.spawn(step, &mut command)?;
             self.is_foreground_busy = true;
@@ -226,6 +237,11 @@ impl<'a> Runner<'a> {
     fn log(&self, step: &Step) -> PathBuf {
         self.logs.join(format!("{}.log", step.name))
     }
+}
+
+/// Returns the number of concurrent pools while one CPU is taken. A number that the user has chosen is kept.
+fn reduced_pools(pools: usize, is_chosen: bool) -> usize {
+    if is_chosen { pools } else { (pools - 1).max(2) }
 }
 
 /// Gives the calling process its own session and a scheduling policy, which its children inherit.
@@ -341,6 +357,12 @@ mod tests {
             script("c", "! printenv POOL_TESTS_POOLS").long().exclusive(),
         ];
         assert_eq!(results(&STEPS), "a b c");
+    }
+
+    #[test]
+    fn only_the_default_number_of_pools_is_reduced() {
+        assert_eq!([2, 3, 8].map(|pools| reduced_pools(pools, false)), [2, 2, 7]);
+        assert_eq!(reduced_pools(3, true), 3);
     }
 
     #[test]
