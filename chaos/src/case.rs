@@ -137,6 +137,9 @@ impl<'a> Case<'a> {
     /// Runs a scenario's steps for one phase. A step that fails or times out is recorded as stuck, and the rest are
     /// skipped.
     fn run(&mut self, steps: &[Step], phase: &str) {
+        if let Err(error) = self.wait_recovered() {
+            return self.recorder.add(Seen::Stuck { what: format!("before case {phase}: {error:#}") });
+        }
         self.note(format!("case begins {phase}"));
         for (index, step) in steps.iter().enumerate() {
             if let Err(error) = self.step(step, phase) {
@@ -145,6 +148,16 @@ impl<'a> Case<'a> {
                 return;
             }
         }
+    }
+
+    /// Waits until the faults of earlier cases have no further effect. A connection stays silent until TCP retransmits, so
+    /// a host can be declared down after its link has been healed.
+    fn wait_recovered(&self) -> Result<()> {
+        if self.number == 0 {
+            return Ok(());
+        }
+        pause(self.config.lost());
+        self.pool.wait_hosts_up()
     }
 
     fn note(&self, text: String) {
