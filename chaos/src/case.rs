@@ -301,10 +301,10 @@ impl<'a> Case<'a> {
     }
 
     fn wait_phase(&mut self, wanted: &str) -> Result<()> {
-        if wanted == "released" {
+        if matches!(wanted, "paused" | "released") {
             let (source, ..) = self.last_migration.as_ref().context("there is no migration")?;
-            let seen = crate::handover::wait_released(self.pool, *source, STEP_DEADLINE)?;
-            self.note(format!("meant for phase released, came in phase {seen}"));
+            let seen = crate::handover::wait_phase(self.pool, *source, wanted, STEP_DEADLINE)?;
+            self.note(format!("meant for phase {wanted}, came in phase {seen}"));
             return Ok(());
         }
         if wanted == "aborted" {

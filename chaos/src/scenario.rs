@@ -21,7 +21,7 @@ use crate::people::SPARES;
 /// Names of the VM that every scenario runs, and of its volume.
 pub(crate) const VM: &str = "web";
 pub(crate) const VOLUME: &str = "web-disk";
-/// Phases of a migration in their order. Only the VM processes know of `released`.
+/// Phases of a migration in their order. Only the VM processes know of `paused` and `released`.
 pub(crate) const PHASES: [&str; 8] =
     ["intent", "prepared", "copying", "paused", "released", "committed", "done", "aborted"];
 
