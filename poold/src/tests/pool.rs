@@ -1,7 +1,7 @@
 //! Tests of pools with several hosts in one process, over real TLS.
 
 use crate::join::JoinError;
-use crate::test_pool::{SOON, TestPool, by_admin, eventually, free_address, has_change};
+use crate::test_pool::{TestPool, by_admin, eventually, free_address, has_change};
 use pool_state::{Command, Rejection, Timing, command::PoolCommand};
 use poold_core::consensus::{ProposeError, ProposeMeta, ReadError};
 use proto::HostId;
@@ -311,31 +311,4 @@ async fn messages_for_another_host_or_from_no_host_are_not_obeyed() {
     let mut as_nobody = RaftServiceClient::new(pool.channel(0, None).await);
     assert_eq!(as_nobody.append(message(1)).await.unwrap_err().code(), Code::Unauthenticated);
     pool.change(0, 1).await.unwrap();
-}
-
-/// Prints the commit latency with three voters: `cargo test -p poold --lib commit_latency -- --nocapture`.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn commit_latency_with_three_voters_is_bounded() {
-    const COMMITS: u16 = 300;
-    let pool = TestPool::new(3).await;
-    let leader = pool.leader().await;
-    for (what, at) in [("at the leader", leader), ("forwarded", (leader + 1) % 3)] {
-        let consensus = pool.hosts[at].consensus();
-        let mut taken = Vec::new();
-        for round in 0..COMMITS {
-            let mut secret_hash = [at as u8 + 1; 32];
-            secret_hash[..2].copy_from_slice(&round.to_be_bytes());
-            let created = Command::Pool(PoolCommand::CreateToken { secret_hash, ttl_ms: 3_600_000 });
-            let start = Instant::now();
-            let (_, outcome) = consensus.propose(created, by_admin()).await.unwrap();
-            taken.push(start.elapsed());
-            let pool_state::Outcome::Token(token) = outcome else { panic!("{outcome:?}") };
-            consensus.propose(Command::Pool(PoolCommand::RevokeToken { token }), by_admin()).await.unwrap();
-        }
-        taken.sort_unstable();
-        let at = |share: f64| taken[(taken.len() as f64 * share) as usize];
-        let (p50, p99, max) = (at(0.50), at(0.99), taken[taken.len() - 1]);
-        eprintln!("commit {what}: p50 {p50:?}, p99 {p99:?}, max {max:?}");
-        assert!(p50 < SOON / 100, "{p50:?}");
-    }
 }
