@@ -97,7 +97,6 @@ struct Runner<'a> {
     command: &'a dyn Fn(&Step) -> Command,
     /// The directory for the output of background steps.
     logs: PathBuf,
-    pools_beside_long_step: usize,
     is_foreground_busy: bool,
     background: Vec<Background>,
     /// Background test steps that wait for another background step to end.
@@ -110,17 +109,7 @@ struct Runner<'a> {
 impl<'a> Runner<'a> {
     fn new(command: &'a dyn Fn(&Step) -> Command, logs: PathBuf) -> Self {
         let (queued, unprinted, ended) = (VecDeque::new(), Vec::new(), mpsc::channel());
-        let pools_beside_long_step = reduced_pools(*POOLS, std::env::var_os(POOLS_VARIABLE).is_some());
-        Self {
-            command,
-            logs,
-            pools_beside_long_step,
-            is_foreground_busy: false,
-            background: Vec::new(),
-            queued,
-            unprinted,
-            ended,
-        }
+        Self { command, logs, is_foreground_busy: false, background: Vec::new(), queued, unprinted, ended }
     }
 
     fn run(
@@ -183,7 +172,8 @@ impl<'a> Runner<'a> {
             let mut command = (self.command)(step);
             // A long step in the background does not yield its CPU.
             if self.background.iter().any(|it| it.step.tier == Tier::Long) {
-                command.env(POOLS_VARIABLE, self.pools_beside_long_step.to_string());
+                let pools = reduced_pools(*POOLS, std::env::var_os(POOLS_VARIABLE).is_some());
+                command.env(POOLS_VARIABLE, pools.to_string());
             }
             self.spawn(step, &mut command)?;
             self.is_foreground_busy = true;
