@@ -16,6 +16,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::sync::Arc;
 use std::time::Instant;
 use types::{ByteCount, MacAddress};
+use vmm::pci::bus::SlotError;
 use vmm::{GuestExit, Machine, MachineError};
 
 /// Kernel arguments that blacklist virtio-mmio, and online hot-plugged memory as movable so that it can be unplugged
@@ -208,7 +209,7 @@ fn replace_disk(guest: &mut Guest, name: &str, disk: &Arc<impl BlockBackend + 's
     let mut plugged = Ok(());
     wait(guest, "the guest to release the slot", |machine| {
         plugged = machine.plug_disk(1, name, disk.clone());
-        !matches!(plugged, Err(MachineError::Slot(_)))
+        !matches!(plugged, Err(MachineError::Slot(SlotError::RemovalPending { .. })))
     })?;
     plugged.with_context(|| format!("plug the disk {name}"))?;
     expect_disk(guest, name)
