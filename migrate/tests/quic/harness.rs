@@ -103,7 +103,22 @@ pub struct Writer {
 }
 
 impl Writer {
+    /// Keeps its rate however slow the sender is.
     pub fn start(guest: Arc<ModelGuest>, pages: usize, pages_per_ms: usize) -> Self {
+        Self::spawn(guest, pages, pages_per_ms, |_| usize::MAX)
+    }
+
+    /// Writes at most one page for every four that the sender has read, so pre-copy also converges on a busy machine.
+    pub fn slower_than_sender(guest: Arc<ModelGuest>, pages: usize, pages_per_ms: usize) -> Self {
+        Self::spawn(guest, pages, pages_per_ms, |guest| guest.pages_read.load(Ordering::Relaxed) as usize / 4)
+    }
+
+    fn spawn(
+        guest: Arc<ModelGuest>,
+        pages: usize,
+        pages_per_ms: usize,
+        writes_max: fn(&ModelGuest) -> usize,
+    ) -> Self {
         let stop = Arc::new(AtomicBool::new(false));
         let stopped = stop.clone();
         let thread = std::thread::spawn(move || {
@@ -112,7 +127,7 @@ impl Writer {
             while !stopped.load(Ordering::Relaxed) {
                 let (now, throttled) = (Instant::now(), u32::from(guest.throttled.load(Ordering::Relaxed)));
                 run_time += (now - std::mem::replace(&mut since, now)) * (100 - throttled) / 100;
-                let due = run_time.as_micros() as usize * pages_per_ms / 1000;
+                let due = (run_time.as_micros() as usize * pages_per_ms / 1000).min(writes_max(&guest));
                 {
                     let running = guest.running.lock().unwrap();
                     while *running && written < due {

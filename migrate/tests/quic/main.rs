@@ -10,8 +10,8 @@ mod way_back;
 
 use harness::{DEADLINE, LOOPBACK, Pair, STATE, Writer, source_phase, target_phase};
 use migrate::{
-    AbortCause, CancelRefused, CommitRefused, Identity, Outcome, Policy, Proof, Rehash, SourceConfig,
-    SourcePhase, SourceTask, SourceVm, TargetFailure, TargetPhase,
+    AbortCause, CancelRefused, CommitRefused, Identity, Outcome, Proof, Rehash, SourceConfig, SourcePhase,
+    SourceTask, SourceVm, TargetFailure, TargetPhase,
 };
 use std::{
     num::NonZeroU64,
@@ -24,21 +24,15 @@ use std::{
 use support::ModelGuest;
 use types::PageIndex;
 
-/// The configuration for a guest with a [`Writer`]. That keeps its rate on a busy machine, where it outruns the sender
-/// even when throttled, so the default policy would abort.
-fn must_finish(pair: &Pair) -> SourceConfig {
-    SourceConfig { policy: Policy::MustFinish, ..pair.config() }
-}
-
 /// Migrates a writing guest with `filled` non-zero pages and prints the statistics.
 async fn move_writing_guest(pages: usize, filled: usize) {
     let pair = Pair::new(pages, Rehash::Incremental);
     for page in 0..filled {
         pair.source.fill(page, page as u64);
     }
-    let _writer = Writer::start(pair.source.clone(), filled / 8, 20);
+    let _writer = Writer::slower_than_sender(pair.source.clone(), filled / 8, 20);
     let begun = Instant::now();
-    let outgoing = pair.start(must_finish(&pair));
+    let outgoing = pair.start(pair.config());
     let done = pair.commit(&outgoing).await;
     assert_eq!(done.phase, SourcePhase::Done { resumed: true });
     assert!(!pair.source.is_running() && pair.target.is_running());
@@ -92,8 +86,8 @@ async fn several_connections_share_the_pages_and_end_with_the_migration() {
     for page in 0..20_000 {
         pair.source.fill(page, page as u64);
     }
-    let _writer = Writer::start(pair.source.clone(), 2000, 20);
-    let outgoing = pair.start(SourceConfig { connections: 3, streams: 5, ..must_finish(&pair) });
+    let _writer = Writer::slower_than_sender(pair.source.clone(), 2000, 20);
+    let outgoing = pair.start(SourceConfig { connections: 3, streams: 5, ..pair.config() });
     let done = pair.commit(&outgoing).await;
     assert_eq!(done.phase, SourcePhase::Done { resumed: true });
     assert_eq!(pair.source.first_difference(&pair.target), None);
@@ -119,8 +113,8 @@ async fn kept_hashes_equal_a_full_hash_of_the_target() {
     for page in (0..5000).step_by(3) {
         pair.source.fill(page, page as u64);
     }
-    let _writer = Writer::start(pair.source.clone(), 700, 5);
-    let done = pair.commit(&pair.start(must_finish(&pair))).await;
+    let _writer = Writer::slower_than_sender(pair.source.clone(), 700, 5);
+    let done = pair.commit(&pair.start(pair.config())).await;
     assert_eq!(done.phase, SourcePhase::Done { resumed: true });
     assert_eq!(pair.source.first_difference(&pair.target), None);
 }
