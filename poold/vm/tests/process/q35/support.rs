@@ -1,11 +1,12 @@
 //! Starts VM processes with a q35 machine.
 
-use crate::support::{FIRMWARE, Host, UID, VM, VmProcess, until};
+use crate::support::{FIRMWARE, Host, PATIENCE, UID, VM, VmProcess, until};
 use nix::unistd::{Pid, Uid};
 use proto::v1;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::LazyLock;
+use std::time::Instant;
 
 pub const QEMU: &str = "/usr/bin/qemu-system-x86_64";
 /// User id of QEMU when the tests run as root.
@@ -108,9 +109,16 @@ impl VmProcess {
 
     /// Waits for `text` on the serial console, and returns all output.
     pub async fn wait_output(&self, text: &str) -> String {
+        let deadline = Instant::now() + PATIENCE;
         until(text, || async {
             let (status, console) = (self.status().await, self.console().await);
-            assert!(console.contains(text) || status.guest_exit.is_empty(), "{}\n{console}", status.error);
+            let can_wait = status.guest_exit.is_empty() && Instant::now() < deadline;
+            assert!(
+                console.contains(text) || can_wait,
+                "no {text:?} from a {} guest: {}\n{console}",
+                status.state,
+                status.error
+            );
             console.contains(text).then_some(console)
         })
         .await
