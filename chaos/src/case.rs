@@ -302,8 +302,8 @@ impl<'a> Case<'a> {
 
     fn wait_phase(&mut self, wanted: &str) -> Result<()> {
         if matches!(wanted, "paused" | "released") {
-            let (source, ..) = self.last_migration.as_ref().context("there is no migration")?;
-            let seen = crate::handover::wait_phase(self.pool, *source, wanted, STEP_DEADLINE)?;
+            let (source, _, id) = self.last_migration.as_ref().context("there is no migration")?;
+            let seen = crate::handover::wait_phase(self.pool, *source, id, wanted, STEP_DEADLINE)?;
             self.note(format!("meant for phase {wanted}, came in phase {seen}"));
             return Ok(());
         }
