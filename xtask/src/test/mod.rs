@@ -203,6 +203,13 @@ static STEPS: &[Step] = &[
     lab_step("long-lab-containers", "nginx, PostgreSQL and Podman", || lab::run_group(Group::Containers)),
     lab_step("long-lab-templates", "cloud images as templates", || lab::run_group(Group::Templates)),
     lab_step("long-lab-debian", "operations on a running Debian", || lab::run_group(Group::Debian)),
+    Step::new("long-file-systems", "the boot loader on corrupted file systems", long_file_systems)
+        .tools(&[DISK_TOOLS])
+        .background()
+        .long(),
+    Step::new("long-simulations", "the simulated pool without each safety rule", long_simulations)
+        .background()
+        .long(),
     Step::new("long-tests", "the crates' tests that are marked as long", long_tests)
         .needs(TESTS)
         .tools(&["virtualenv minio"])
@@ -276,15 +283,8 @@ static STEPS: &[Step] = &[
         long_chaos("--gray --vms 3 --minutes 10")
     })
     .exclusive(),
-    Step::new("long-file-systems", "the boot loader on corrupted file systems", long_file_systems)
-        .tools(&[DISK_TOOLS])
-        .background()
-        .long(),
-    Step::new("long-simulations", "the simulated pool without each safety rule", long_simulations)
-        .background()
-        .long(),
-    release_step("long-mistakes", "each operator mistake ten times", || long_chaos("people"))
-        .lane(Lane::Campaigns),
+    // A campaign mostly waits, so three run at a time.
+    release_step("long-mistakes", "each operator mistake ten times", || long_chaos("people")).background(),
     release_step("long-chaos-backups", "backups, restores and apply on a target that throttles", || {
         long_chaos("model --backups --minutes 10")
     })
