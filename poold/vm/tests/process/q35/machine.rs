@@ -146,6 +146,38 @@ async fn the_death_of_any_process_ends_the_others_and_loses_no_write() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_stopped_keeper_and_its_qemu_end_with_the_vm_process() {
+    let host = Host::new().await;
+    let process = host.spawn_q35(1).await;
+    process.boot(host.q35_config(1, PROBE), LONG).await;
+    let [own, keeper, qemu] = ["poold-vm", "poold-keeper", "qemu"].map(|name| process.process(name));
+    kill(own, Signal::SIGSTOP).unwrap();
+    wait_process(own, &['T']).await;
+    // A last request may continue the keeper.
+    until("the keeper is stopped", || async {
+        kill(keeper, Signal::SIGSTOP).unwrap();
+        status_field(keeper, "State")?.starts_with('T').then_some(())
+    })
+    .await;
+    kill(own, Signal::SIGKILL).unwrap();
+    for pid in [qemu, keeper] {
+        wait_process(pid, &['Z', 'X']).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_stopped_keeper_continues_while_the_vm_runs() {
+    let host = Host::new().await;
+    let process = host.spawn_q35(1).await;
+    process.boot(host.q35_config(1, PROBE), LONG).await;
+    let keeper = process.process("poold-keeper");
+    kill(keeper, Signal::SIGSTOP).unwrap();
+    process.wait_beats(3).await;
+    wait_process(keeper, &['S']).await;
+    assert_eq!(process.status().await.state, "running");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn the_keeper_stops_qemu_when_the_lease_of_a_frozen_vm_process_ends() {
     let host = Host::new().await;
     let process = host.spawn_q35(1).await;

@@ -22,6 +22,9 @@ use std::process::{Child, Command, Stdio};
 /// Longest sleep between two checks of the deadline, whose clock also advances while the host is suspended.
 const TICK_MS: u16 = 250;
 
+/// The `fcntl` command that chooses the signal of `O_ASYNC`. The `libc` crate lacks it.
+const F_SETSIG: libc::c_int = 10;
+
 struct Server {
     paths: Vec<(Program, PathBuf)>,
     children: Vec<(Program, Child)>,
@@ -36,6 +39,7 @@ pub(super) fn run(socket: &OwnedFd, dir: &Path, arguments: &QemuArguments) -> an
     prctl::set_name(c"poold-keeper")?;
     // systemd sends SIGTERM to all processes of a scope, but only the VM process can shut the guest down.
     SigSet::from(Signal::SIGTERM).thread_block()?;
+    continue_on_input(socket).context("can't enable signals on the keeper's socket")?;
     let resolve = |path: &PathBuf| path.canonicalize().unwrap_or_else(|_| path.clone());
     let paths = [(Program::Qemu, &arguments.qemu), (Program::Swtpm, &arguments.swtpm)].into_iter();
     let paths: Vec<_> =
@@ -67,6 +71,18 @@ pub(super) fn run(socket: &OwnedFd, dir: &Path, arguments: &QemuArguments) -> an
             Err(error) => protocol::send(socket, &Reply::Err(format!("{error:#}")), &[])?,
         }
     }
+}
+
+/// Makes the kernel send SIGCONT to this process when `socket` has a request or is closed. A stopped keeper would
+/// otherwise let QEMU outlive the VM process. A parent-death signal would not arrive, because the two have different users.
+fn continue_on_input(socket: &OwnedFd) -> nix::Result<()> {
+    let settings =
+        [(libc::F_SETOWN, Pid::this().as_raw()), (F_SETSIG, libc::SIGCONT), (libc::F_SETFL, libc::O_ASYNC)];
+    for (command, value) in settings {
+        // SAFETY: these commands take an integer, and the descriptor is open.
+        Errno::result(unsafe { libc::fcntl(socket.as_raw_fd(), command, value) })?;
+    }
+    Ok(())
 }
 
 impl Server {
