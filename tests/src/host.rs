@@ -323,7 +323,11 @@ impl Host {
     /// # Errors
     /// Fails if a signal can't be sent.
     pub fn stop_all(&self) -> Result<()> {
-        self.signal_all(Signal::SIGSTOP)
+        let stopped = self.all_processes();
+        self.signal_with_daemon(&stopped, Signal::SIGSTOP)?;
+        // If a VM process has exited meanwhile, nothing would find and continue its children later.
+        let remaining = self.all_processes();
+        stopped.iter().filter(|it| !remaining.contains(it)).try_for_each(|it| it.signal(Signal::SIGCONT))
     }
 
     /// Sends SIGCONT to the VM processes and the daemon, resuming a hung host.
@@ -331,7 +335,7 @@ impl Host {
     /// # Errors
     /// Fails if a signal can't be sent.
     pub fn cont_all(&self) -> Result<()> {
-        self.signal_all(Signal::SIGCONT)
+        self.signal_with_daemon(&self.all_processes(), Signal::SIGCONT)
     }
 
     /// Returns the VM processes of this host.
@@ -351,8 +355,8 @@ impl Host {
         vms.chain(self.volume_processes()).collect()
     }
 
-    fn signal_all(&self, signal: Signal) -> Result<()> {
-        for process in self.all_processes() {
+    fn signal_with_daemon(&self, processes: &[ProcessId], signal: Signal) -> Result<()> {
+        for process in processes {
             process.signal(signal)?;
         }
         self.daemon().map_or(Ok(()), |daemon| daemon.signal(signal))
