@@ -4,7 +4,7 @@
 //! preempts the running one. After a failure, the same kind of action backs off exponentially in its slot.
 
 use crate::supervisor::ProcessKey;
-use pool_state::{PoolState, reconcile::HostAction};
+use pool_state::{PoolState, reconcile::HostAction, workload::DesiredRunState};
 use proto::{Epoch, StopMode, VolumeId};
 use std::{
     collections::HashMap,
@@ -33,6 +33,8 @@ const BACKOFF_RETENTION: Duration = Duration::from_secs(60);
 pub enum Slot {
     /// A VM or volume process. Only one action on a process runs at a time.
     Process(ProcessKey),
+    /// Sending replica sets to a process whose `Process` slot is occupied until its guest has shut down.
+    Replicas(ProcessKey),
     /// A volume operation that is ordered with the volume's writes. It can block on slow replicas, so it does not
     /// occupy the `Process` slot, where it would delay migration steps.
     Volume(VolumeId),
@@ -191,7 +193,13 @@ fn rank(action: &HostAction) -> Rank {
 /// Returns the scheduler slot that an action occupies while it runs. Returns `None` for an action of a migration that
 /// is no longer in the pool state.
 pub fn slot_of(state: &PoolState, action: &HostAction) -> Option<Slot> {
+    let is_shutting_down = |process: &ProcessKey| {
+        state
+            .workload(process.subject)
+            .is_some_and(|it| it.wanted == DesiredRunState::Ended(StopMode::Shutdown))
+    };
     Some(match action {
+        HostAction::UpdateVolumes { process, .. } if is_shutting_down(process) => Slot::Replicas(*process),
         HostAction::Start { process }
         | HostAction::Stop { process, .. }
         | HostAction::Destroy { process, .. }

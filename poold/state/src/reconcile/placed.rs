@@ -21,15 +21,26 @@ impl HostReconciler<'_> {
             actions.extend(self.without_process(workload, seen));
             return;
         };
-        if let Some(resume) = self.unresolved(workload, process) {
-            actions.push(resume);
-            return;
+        match self.unresolved(workload, process) {
+            // An abort waits for stalled writes, which may need new replicas. A forced stop must not wait with it.
+            Some(HostAction::ResumeAfterAbort { .. })
+                if workload.wanted == DesiredRunState::Ended(StopMode::Kill) => {}
+            Some(resume @ HostAction::ResumeAfterAbort { .. }) => {
+                actions.push(resume);
+                return actions.extend(self.update_volumes(workload, process));
+            }
+            Some(action) => return actions.push(action),
+            None => {}
         }
         if let DesiredRunState::Ended(mode) = workload.wanted
             && !self.is_in_handover(workload, process)
             && !self.waits_for_start_order(workload)
         {
             actions.push(HostAction::Stop { process: process.key, mode });
+            // A guest still writes while it shuts down.
+            if mode == StopMode::Shutdown && !process.is_arriving() {
+                actions.extend(self.update_volumes(workload, process));
+            }
             return;
         }
         if let WorkloadKind::Vm(vm) = workload.kind
@@ -42,10 +53,7 @@ impl HostReconciler<'_> {
             actions.extend(self.arriving(workload, process));
             return;
         }
-        let digest = VolumesDigest::of(self.state, &workload.volumes());
-        if !process.is_new() && process.volumes != Some(digest) {
-            actions.push(HostAction::UpdateVolumes { process: process.key, digest });
-        }
+        actions.extend(self.update_volumes(workload, process));
         // Plan hot-plug steps before any migration step, because a migration's target builds the devices that the pool
         // state lists.
         if let WorkloadKind::Vm(vm) = workload.kind
@@ -81,6 +89,13 @@ impl HostReconciler<'_> {
                 actions.extend(reports::answers(self.state, vm, process).map(HostAction::from));
             }
         }
+    }
+
+    /// Returns the action that sends the current replica sets to a process that lacks them.
+    fn update_volumes(&self, workload: &Workload<'_>, process: &ObservedProcess) -> Option<HostAction> {
+        let digest = VolumesDigest::of(self.state, &workload.volumes());
+        let is_outdated = !process.is_new() && process.volumes != Some(digest);
+        is_outdated.then_some(HostAction::UpdateVolumes { process: process.key, digest })
     }
 
     /// Returns the next action for a workload that has no live process at its current epoch. If a process may already

@@ -4,4 +4,5 @@ mod changes;
 mod full_disk;
 mod lost_found;
 mod redundancy;
+mod stalled;
 mod stores;

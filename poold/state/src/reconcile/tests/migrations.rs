@@ -192,6 +192,21 @@ fn an_aborted_migration_resumes_the_source_and_clears_the_target() {
 }
 
 #[test]
+fn a_pending_abort_delays_neither_new_replica_sets_nor_a_forced_stop() {
+    let mut step = Move::copying();
+    step.pool.accept(MigrationCommand::CancelMigration { migration: step.id }.into());
+    let outdated = ObservedProcess { volumes: None, ..step.sends(SourcePhase::Copying) };
+    let planned = step.at_source(outdated.clone());
+    assert!(
+        matches!(planned[..], [HostAction::ResumeAfterAbort { .. }, HostAction::UpdateVolumes { .. }]),
+        "{planned:?}"
+    );
+    step.pool.accept(Command::Vm(VmCommand::StopVm { vm: step.vm, mode: StopMode::Force }));
+    let stop = HostAction::Stop { process: outdated.key, mode: types::StopMode::Kill };
+    assert_eq!(step.at_source(outdated), [stop]);
+}
+
+#[test]
 fn what_an_attempt_left_is_cleared_before_the_next_one() {
     let mut step = Move::copying();
     let left = step.receives(TargetPhase::Receiving);
