@@ -10,13 +10,19 @@ const BLOCK_BYTES: usize = 4096;
 /// Number of power cuts simulated in one test run.
 const CUTS: u64 = 15;
 
+/// Copies a file as it was at one instant. sled truncates its file in the background, always between two segments. A copy
+/// that the truncation interrupts ends within a segment, which no power cut causes.
+fn copy_file(from: &Path, to: &Path) {
+    while fs::metadata(from).unwrap().len() != fs::copy(from, to).unwrap() {}
+}
+
 fn copy_all(from: &Path, to: &Path) {
     fs::create_dir_all(to).unwrap();
     for file in fs::read_dir(from).unwrap() {
         let file = file.unwrap();
         match file.file_type().unwrap().is_dir() {
             true => copy_all(&file.path(), &to.join(file.file_name())),
-            false => _ = fs::copy(file.path(), to.join(file.file_name())).unwrap(),
+            false => copy_file(&file.path(), &to.join(file.file_name())),
         }
     }
 }
