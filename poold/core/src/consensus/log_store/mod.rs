@@ -99,6 +99,17 @@ pub enum LogOpenError {
         /// Raft term of the last vote that the host had cast.
         voted: u64,
     },
+    /// sled can't recover its database.
+    #[error(
+        "the Raft log of {host} is damaged ({cause}): check its disk, remove the host with `poolctl host forget` and let it \
+         join again with an empty data directory"
+    )]
+    Damaged {
+        /// The host whose log is damaged.
+        host: HostId,
+        /// What sled reported.
+        cause: io::Error,
+    },
     /// The log belongs to another host or pool.
     #[error("the Raft log belongs to {} of pool {}, not to {} of pool {}", found.host, found.pool_id, wanted.host, wanted.pool_id)]
     Foreign {
@@ -171,7 +182,10 @@ impl LogStore {
         if !dir.join(DB_FILE).exists() {
             return Err(lost);
         }
-        let store = Self::open_files(dir).await?;
+        let store = Self::open_files(dir).await.map_err(|cause| match cause.kind() {
+            io::ErrorKind::InvalidData => LogOpenError::Damaged { host: wanted.host, cause },
+            _ => cause.into(),
+        })?;
         match store.get::<LogOwner>(OWNER)? {
             None => return Err(lost),
             Some(found) if found != *wanted => {
@@ -201,14 +215,13 @@ impl LogStore {
 
     async fn open_files(dir: &Path) -> io::Result<Self> {
         clear_when_released(dir).await?;
-        let db = sled::Config::new()
-            .path(dir)
-            .cache_capacity(CACHE_BYTES)
-            .flush_every_ms(None)
-            .open()
-            .map_err(io::Error::other)?;
-        let tree = |name: &str| db.open_tree(name).map_err(io::Error::other);
-        let (log, meta) = (tree("log")?, tree("meta")?);
+        // sled's recovery skips the rest of a damaged segment, and then panics on the pages that are missing.
+        let opened = std::panic::catch_unwind(|| -> sled::Result<_> {
+            let db = sled::Config::new().path(dir).cache_capacity(CACHE_BYTES).flush_every_ms(None).open()?;
+            Ok((db.open_tree("log")?, db.open_tree("meta")?, db))
+        });
+        let (log, meta, db) =
+            opened.map_err(|_| io::Error::new(io::ErrorKind::InvalidData, "its recovery failed"))??;
         let flusher = Flusher::start(db, dir)?;
         let reached = Arc::new(HighWaterFile::open(dir)?);
         Ok(Self {

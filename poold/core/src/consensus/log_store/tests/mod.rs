@@ -138,6 +138,34 @@ async fn a_log_with_a_hole_or_a_flipped_bit_is_not_read() {
 }
 
 #[tokio::test]
+async fn a_damaged_segment_or_index_is_reported_with_its_remedy() {
+    const SEGMENT_BYTES: u64 = 512 << 10;
+    let owner = LogOwner { pool_id: "p".to_owned(), host: HostId(1) };
+    for (prefix, offset) in [(DB_FILE, 8192), ("snap.", 0)] {
+        let dir = tempfile::tempdir().unwrap();
+        let store = log(dir.path(), 1..=1, None).await;
+        // With a third segment, sled no longer takes damage in the first for a torn write.
+        let is_short = |_: &u64| fs::metadata(dir.path().join(DB_FILE)).unwrap().len() <= 2 * SEGMENT_BYTES;
+        for index in (2..).take_while(is_short) {
+            let sealed = seal(&entry(index, 2_000, EntryForm::Names)).unwrap();
+            store.shared.log.insert(key(index), sealed).unwrap();
+            store.sync().await.unwrap();
+        }
+        drop(store);
+        let mut files = fs::read_dir(dir.path()).unwrap().map(Result::unwrap);
+        let path = files.find(|file| file.file_name().to_string_lossy().starts_with(prefix)).unwrap().path();
+        let mut bytes = fs::read(&path).unwrap();
+        bytes[offset] ^= 1;
+        fs::write(path, bytes).unwrap();
+        let refused = LogStore::open(dir.path(), &owner).await.err().unwrap().to_string();
+        assert!(
+            refused.contains("is damaged") && refused.contains("poolctl host forget"),
+            "{prefix}: {refused}"
+        );
+    }
+}
+
+#[tokio::test]
 async fn a_log_that_is_just_being_closed_is_waited_for() {
     let dir = tempfile::tempdir().unwrap();
     drop(log(dir.path(), 1..=3, None).await);
