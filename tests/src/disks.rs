@@ -207,7 +207,13 @@ pub fn copy_folder(from: &Path, to: &Path) -> Result<()> {
     fs::create_dir_all(to)?;
     empty_folder(to)?;
     // Keep the copy sparse, because disk images and logs are sparse files.
-    tool(Command::new("cp").args(["-a", "--sparse=always"]).arg(from.join(".")).arg(to))
+    tool(Command::new("cp").args(["-a", "--sparse=always"]).arg(from.join(".")).arg(to))?;
+    sync_tree(to)
+}
+
+/// Makes the harness's own writes at and below `path` durable, so that a power cut loses only the product's.
+pub(crate) fn sync_tree(path: &Path) -> Result<()> {
+    tool(Command::new("find").arg(path).args(["-type", "f,d", "-exec", "sync", "{}", "+"]))
 }
 
 /// Removes all entries of a directory but keeps the directory.
@@ -279,11 +285,15 @@ mod tests {
         file.write_all(b"first").unwrap();
         file.sync_all().unwrap();
         File::open(&dir).unwrap().sync_all().unwrap();
+        let source = tempfile::tempdir().unwrap();
+        fs::write(source.path().join("file"), "copied").unwrap();
+        copy_folder(source.path(), &dir.join("copy")).unwrap();
         file.write_all(b"second").unwrap();
         fs::write(dir.join("lost"), "lost").unwrap();
         drop(file);
         disk.cut_power().unwrap();
         assert_eq!(fs::read_to_string(dir.join("synced")).unwrap(), "first");
+        assert_eq!(fs::read_to_string(dir.join("copy/file")).unwrap(), "copied");
         assert!(!dir.join("lost").exists());
         unmount_below(run.path());
     }

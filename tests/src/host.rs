@@ -12,7 +12,7 @@ use std::process::{Child, Command, Stdio};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use crate::disks::{Disk, empty_folder};
+use crate::disks::{Disk, empty_folder, sync_tree};
 use crate::process::{ProcessId, VmProcess, vm_processes_below, volume_processes_below};
 use crate::running::spawn_in_session;
 
@@ -195,7 +195,8 @@ impl Host {
             changed.push_str(line);
             changed.push('\n');
         }
-        fs::write(&path, changed).with_context(|| format!("write {}", path.display()))
+        fs::write(&path, changed).with_context(|| format!("write {}", path.display()))?;
+        sync_tree(&path)
     }
 
     /// Turns QEMU on in the host's `poold.toml`. It takes effect when the daemon restarts.
