@@ -180,6 +180,15 @@ pub struct VmProcess {
 }
 
 impl VmProcess {
+    /// Returns the process's log.
+    ///
+    /// # Errors
+    /// Fails if the daemon has removed the process's directory.
+    pub fn log(&self) -> Result<String> {
+        let path = self.dir.join("log");
+        fs::read_to_string(&path).with_context(|| format!("read {}", path.display()))
+    }
+
     /// Returns the CPU time used by the vCPU threads. It increases while guest code runs, and stays constant while the
     /// VM is paused or fenced.
     ///

@@ -25,7 +25,7 @@ fn maintain<'a>(pool: &'a Pool, failing: &str) -> Result<(Output, Vec<&'a str>)>
                 rebooted.push(host.name());
             }
             for process in pool.hosts().iter().flat_map(Host::vm_processes) {
-                let log = fs::read_to_string(process.dir.join("log")).unwrap_or_default();
+                let log = process.log().unwrap_or_default();
                 assert!(!log.contains("the lease has expired"), "{log}");
             }
             Ok(run.is_finished())

@@ -49,7 +49,7 @@ impl<'a> Guest<'a> {
     }
 
     pub fn log(&self) -> Result<String> {
-        Ok(std::fs::read_to_string(self.process.dir.join("log"))?)
+        self.process.log()
     }
 
     pub fn state(&self) -> Result<String> {

@@ -90,7 +90,7 @@ fn storage_and_moves_have_addresses_and_ports_of_their_own() -> Result<()> {
     pool.wait_probe("web", SOON, "writes", |now| now.acked > 0)?;
     pool.wait_in_sync("disk", 2, SOON)?;
     pool.json(&["vm", "migrate", "web", "--to", "h2"])?;
-    let log = fs::read_to_string(pool.vm_process("web")?.dir.join("log"))?;
+    let log = pool.vm_process("web")?.log()?;
     let expected = format!("address={}:500", free[3].ip());
     ensure!(log.contains(&expected), "{expected} is not in the log of the target: {log}");
     Ok(())

@@ -105,8 +105,7 @@ fn a_storage_link_that_returns_costs_no_replica() -> Result<()> {
     pool.wait_in_sync("web-disk", 3, PATIENCE)?;
     let volume = || machine::connect(&process)?.status()?.volumes.pop().context("the VM has a disk");
     pool.cut_traffic(host.index(), Traffic::Storage, "storage")?;
-    let log = || std::fs::read_to_string(process.dir.join("log"));
-    let attempts = || log().map(|text| text.matches("a replica is out of sync").count());
+    let attempts = || process.log().map(|text| text.matches("a replica is out of sync").count());
     let earlier = attempts()?;
     wait_for(PATIENCE, "an eviction is refused", || Ok(attempts()? >= earlier + 2))?;
     let before = volume()?;

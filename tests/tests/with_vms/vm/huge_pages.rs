@@ -1,7 +1,6 @@
 //! Tests of VMs backed by huge pages: they start only on hosts that have reserved enough, and migrate like other VMs.
 
 use anyhow::{Result, ensure};
-use std::fs;
 use tests::huge_pages::HugePages;
 use tests::vms::{PROBE_IMAGE, PROBE_LIGHT};
 use tests::wait::{PATIENCE, wait_for};
@@ -74,8 +73,7 @@ fn memory_in_huge_pages_is_had_where_hosts_keep_some_and_moves() -> Result<()> {
         ensure!(last.errors.is_empty() && last.boots == 1, "{last:?}");
         // Dirty logging for a return migration must stay off, because it would split the guest's huge mappings.
         let here = pool.host_named(to)?.vm_processes();
-        let logs =
-            here.iter().map(|it| fs::read_to_string(it.dir.join("log"))).collect::<Result<String, _>>()?;
+        let logs = here.iter().map(tests::VmProcess::log).collect::<Result<String, _>>()?;
         ensure!(
             logs.contains("waits for a migration") && !logs.contains("are tracked for a return migration"),
             "{logs}"

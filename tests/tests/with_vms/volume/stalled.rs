@@ -36,7 +36,7 @@ impl Stalled {
     }
 
     fn wait_log(&self, text: &str) -> Result<()> {
-        wait_for(PATIENCE, text, || Ok(std::fs::read_to_string(self.process.dir.join("log"))?.contains(text)))
+        wait_for(PATIENCE, text, || Ok(self.process.log()?.contains(text)))
     }
 
     fn abort_switchover(&self) -> Result<()> {
