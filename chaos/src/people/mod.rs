@@ -103,7 +103,8 @@ impl<'a> People<'a> {
         self.vms.iter().try_for_each(|vm| finale::wait_beating(self.pool, vm, PATIENCE).map(drop))?;
         wait_until(PATIENCE, "every volume that is used has all its copies", || {
             let volumes = self.pool.items(&["volume", "list"])?;
-            let is_used = |name: &str| name.ends_with("-disk") || name == stamps::VOLUME;
+            let is_used =
+                |name: &str| name.ends_with("-disk") || name.ends_with("-firmware") || name == stamps::VOLUME;
             let ill = volumes
                 .iter()
                 .find(|it| it["name"].as_str().is_some_and(is_used) && it["health"] != "healthy");
