@@ -1,6 +1,6 @@
 //! Runs a scenario: applies its steps to a pool, once for each case.
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -19,7 +19,7 @@ use crate::people::People;
 use crate::plan::FaultMix;
 use crate::report::Report;
 use crate::scenario::{Blow, PHASES, Role, Scenario, Step, VM, VOLUME};
-use crate::{finale, members, pressure, stamps, workload};
+use crate::{finale, handover, members, pressure, stamps, workload};
 
 /// Timeout for one scenario step, sized for two busy cores.
 const STEP_DEADLINE: Duration = Duration::from_secs(60);
@@ -303,7 +303,9 @@ impl<'a> Case<'a> {
     fn wait_phase(&mut self, wanted: &str) -> Result<()> {
         if matches!(wanted, "paused" | "released") {
             let (source, _, id) = self.last_migration.as_ref().context("there is no migration")?;
-            let seen = crate::handover::wait_phase(self.pool, *source, id, wanted, STEP_DEADLINE)?;
+            let has_failed = || Ok(self.migration()?["outcome"] == handover::FAILED);
+            let seen = handover::wait_phase(self.pool, *source, has_failed, wanted, STEP_DEADLINE)?;
+            ensure!(seen != handover::FAILED, "migration {id} failed: {}", self.migration()?["error"]);
             self.note(format!("meant for phase {wanted}, came in phase {seen}"));
             return Ok(());
         }
