@@ -213,7 +213,16 @@ pub fn copy_folder(from: &Path, to: &Path) -> Result<()> {
 
 /// Makes the harness's own writes at and below `path` durable, so that a power cut loses only the product's.
 pub(crate) fn sync_tree(path: &Path) -> Result<()> {
-    tool(Command::new("find").arg(path).args(["-type", "f,d", "-exec", "sync", "{}", "+"]))
+    let kind = fs::symlink_metadata(path)?.file_type();
+    if kind.is_dir() {
+        fs::read_dir(path)?.try_for_each(|entry| sync_tree(&entry?.path()))?;
+    }
+    if kind.is_dir() || kind.is_file() {
+        File::open(path)
+            .and_then(|file| file.sync_all())
+            .with_context(|| format!("sync {}", path.display()))?;
+    }
+    Ok(())
 }
 
 /// Removes all entries of a directory but keeps the directory.
