@@ -12,7 +12,7 @@ use super::network::Network;
 use super::pledge::Pledge;
 use super::quorum::QuorumProof;
 use super::snapshot_file::SnapshotError;
-use super::state_store::StateStore;
+use super::state_store::{SnapshotLost, StateStore};
 use super::step_down::{self, LeaderHealth};
 use crate::polling;
 use crate::sync::lock;
@@ -69,13 +69,9 @@ pub enum StartError {
         #[source]
         source: SnapshotError,
     },
-    /// The Raft log no longer holds all entries that follow the newest readable snapshot, so the pool state can't be
-    /// rebuilt.
-    #[error(
-        "the snapshot in {dir} is lost or damaged, and the log no longer has the entries before {log_begins}: remove {host} \
-         with `poolctl host forget` and let it join again with an empty data directory"
-    )]
-    SnapshotLost { dir: String, log_begins: u64, host: HostId },
+    /// The pool state can't be rebuilt.
+    #[error(transparent)]
+    SnapshotLost(#[from] SnapshotLost),
     /// openraft rejects the stored data or the timing configuration.
     #[error("Raft failed to start: {cause}")]
     Raft { cause: String },
@@ -501,10 +497,6 @@ async fn open_stores(
         .map_err(|source| StartError::Snapshots { dir: dir.clone(), source })?;
     store.apply_from(log.durability());
     store.replay_quietly(log.last().map_err(|error| failed(error.into()))?);
-    match purged {
-        Some(purged) if store.last_applied() < Some(purged) => {
-            Err(StartError::SnapshotLost { dir, log_begins: purged.index + 1, host: options.host })
-        }
-        _ => Ok((log, store, state)),
-    }
+    store.check_covers(purged)?;
+    Ok((log, store, state))
 }

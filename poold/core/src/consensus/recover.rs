@@ -15,7 +15,7 @@ use super::backup;
 use super::handle::{RAFT_DIR, SNAPSHOTS_DIR};
 use super::log_store::{LogOpenError, LogOwner, LogStore, released};
 use super::snapshot_file::{SnapshotContent, SnapshotDir, SnapshotError, encode};
-use super::state_store::StateStore;
+use super::state_store::{SnapshotLost, StateStore};
 use crate::clock::unix_ms;
 use openraft::storage::{RaftLogStorage as _, RaftStateMachine as _};
 use openraft::{BasicNode, CommittedLeaderId, LogId, Membership, RaftLogReader as _, StoredMembership, Vote};
@@ -58,6 +58,9 @@ pub enum RecoverError {
     /// The Raft log can't be opened.
     #[error(transparent)]
     Log(#[from] LogOpenError),
+    /// The pool state can't be rebuilt from this host's stores.
+    #[error(transparent)]
+    SnapshotLost(#[from] SnapshotLost),
     /// The log or the snapshot can't be read or written.
     #[error("the Raft stores can't be used: {cause}")]
     Store { cause: String },
@@ -166,6 +169,7 @@ async fn read_stores(place: HostStores<'_>, valid: ValidStores) -> Result<(PoolS
     let snapshots = valid.path(place.data_dir, SNAPSHOTS_DIR);
     let opened = StateStore::open(&snapshots, place.feature_level);
     let (mut states, _) = opened.map_err(unreadable(snapshots.display()))?;
+    states.check_covers(log.purged().map_err(store)?)?;
     let first = states.last_applied().map_or(0, |last| last.index + 1);
     let entries = log.try_get_log_entries(first..).await.map_err(store)?;
     let last_term = entries.last().map_or(0, |entry| entry.log_id.leader_id.term);

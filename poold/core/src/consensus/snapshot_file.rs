@@ -93,6 +93,10 @@ impl SnapshotDir {
         Ok(snapshots)
     }
 
+    pub(super) fn path(&self) -> &Path {
+        &self.dir
+    }
+
     /// Returns the highest pool feature level whose Raft snapshots this daemon can read.
     #[must_use]
     pub fn supported(&self) -> u32 {

@@ -2,6 +2,7 @@
 //! saves snapshots.
 
 use super::durability::Durability;
+use super::log_store::REMEDY;
 use super::snapshot_file::{SnapshotContent, SnapshotDir, SnapshotError, decode_announced, encode};
 use super::{Applied, TypeConfig};
 use openraft::storage::{RaftStateMachine, Snapshot};
@@ -17,6 +18,16 @@ use tokio::sync::watch;
 
 type Result<T> = std::result::Result<T, StorageError<u64>>;
 type Meta = SnapshotMeta<u64, BasicNode>;
+
+/// The Raft log no longer holds all entries that follow the newest readable snapshot, so the pool state can't be rebuilt.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "the snapshot in {dir} is lost or damaged, and the log no longer has the entries before {log_begins}. {REMEDY}"
+)]
+pub struct SnapshotLost {
+    dir: String,
+    log_begins: u64,
+}
 
 /// The Raft state machine of one host.
 pub struct StateStore {
@@ -47,6 +58,20 @@ impl StateStore {
         let (publish, published) = watch::channel(Arc::new(content.state.clone()));
         let members = watch::Sender::new(content.membership.clone());
         Ok((Self { content, snapshots, publish, members, logged_up_to: 0, log: None }, published))
+    }
+
+    /// Checks that the state includes every entry up to `purged`, the last one that the Raft log has dropped.
+    ///
+    /// # Errors
+    /// Entries are missing, so replaying the rest of the log would give a wrong state.
+    pub fn check_covers(&self, purged: Option<LogId<u64>>) -> std::result::Result<(), SnapshotLost> {
+        match purged {
+            Some(purged) if self.last_applied() < Some(purged) => Err(SnapshotLost {
+                dir: self.snapshots.path().display().to_string(),
+                log_begins: purged.index + 1,
+            }),
+            _ => Ok(()),
+        }
     }
 
     /// Suppresses the daemon's log messages while Raft entries up to `up_to` are applied. These entries are replayed at

@@ -57,6 +57,11 @@ const VOTE: &str = "vote";
 const COMMITTED: &str = "committed";
 const PURGED: &str = "purged";
 
+/// The remedy for a host whose Raft log or snapshot is lost.
+pub(super) const REMEDY: &str = "If the other hosts have a quorum, remove this host with `poolctl host forget` and let it join \
+    again with an empty data directory. Otherwise keep the directory, which may hold the only replicas, and run `poold recover` \
+    on another host, or here with `--from BACKUP`";
+
 /// The pool and host that a Raft log belongs to.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LogOwner {
@@ -74,8 +79,7 @@ pub enum LogOpenError {
     Io(#[from] io::Error),
     /// The Raft log is missing although the host has joined a pool.
     #[error(
-        "the Raft log of {host} is gone, and with it the votes and entries that the host had acknowledged: remove the host \
-         with `poolctl host forget` and let it join again with an empty data directory"
+        "the Raft log of {host} is gone, and with it the votes and entries that the host had acknowledged. {REMEDY}"
     )]
     Lost {
         /// The host whose Raft log is missing.
@@ -84,8 +88,7 @@ pub enum LogOpenError {
     /// The Raft log has lost entries that this host had acknowledged, or a vote that it had cast.
     #[error(
         "the Raft log of {host} ends at entry {last} and term {term}, but {host} had acknowledged entry {acknowledged} and \
-         voted in term {voted}: its disk has lost or corrupted written data. Remove the host with `poolctl host forget` and \
-         let it join again with an empty data directory"
+         voted in term {voted}: its disk has lost or corrupted written data. {REMEDY}"
     )]
     Reverted {
         /// The host whose log has lost data.
@@ -100,10 +103,7 @@ pub enum LogOpenError {
         voted: u64,
     },
     /// sled can't recover its database.
-    #[error(
-        "the Raft log of {host} is damaged ({cause}): check its disk, remove the host with `poolctl host forget` and let it \
-         join again with an empty data directory"
-    )]
+    #[error("the Raft log of {host} is damaged ({cause}); check its disk. {REMEDY}")]
     Damaged {
         /// The host whose log is damaged.
         host: HostId,
