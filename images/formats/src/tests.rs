@@ -235,6 +235,21 @@ fn disks_of_vmware_in_one_file_read_as_they_are_also_in_an_archive() {
     }
 }
 
+/// QEMU rewrites the descriptor in place with a random `CID`. After a shorter one, the old text's end follows a NUL.
+#[test]
+fn stale_bytes_after_a_complete_vmdk_descriptor_are_ignored() {
+    let lab = Lab::new();
+    let path = lab.convert("disk.vmdk", &["-O", "vmdk", "-o", "subformat=monolithicFlat"]);
+    let written = fs::read_to_string(&path).unwrap();
+    let text = written.split('\0').next().unwrap();
+    for stale in ["", "\n", "\"\n", "83647\"\n", "\nRW 8 ZERO\n"] {
+        fs::write(&path, format!("{text}\0{stale}\0\0")).unwrap();
+        assert!(read(&path).unwrap().0 == lab.disk, "{stale:?}");
+    }
+    fs::write(&path, text.replace("# The Disk Data Base", "\0\0\0")).unwrap();
+    assert!(read(&path).unwrap_err().to_string().contains("invalid line"));
+}
+
 #[test]
 fn disks_of_virtualbox_and_hyper_v_read_as_they_are_also_compressed_and_in_an_archive() {
     let lab = Lab::new();

@@ -35,6 +35,10 @@ pub fn text_of(ends: &HeadAndTail) -> Option<String> {
 pub fn open(text: &str, folder: &dyn Folder) -> Result<(Disk, Vec<File>), ImageError> {
     let (mut parts, mut files, mut size, mut is_complete) = (Vec::new(), Vec::new(), 0, false);
     for line in text.split(['\n', '\r']).map(str::trim).filter(|it| !it.is_empty() && !it.starts_with('#')) {
+        // QEMU rewrites a descriptor in place and ends it with a NUL. The end of a longer, earlier text may follow.
+        if is_complete && line.starts_with('\0') {
+            break;
+        }
         if let Some((key, value)) = line.split_once('=').filter(|(key, _)| !key.contains('"')) {
             let key = key.trim().to_lowercase();
             if key == "parentcid" && !value.trim().trim_matches('"').eq_ignore_ascii_case("ffffffff") {
