@@ -97,7 +97,9 @@ fn what_cargo_installs_from_a_clone_runs_a_vm() -> Result<()> {
     install
         .args(["poold", "poold-vm", "poold-backup", "poolctl"])
         .env("CARGO_TARGET_DIR", folder.join("target"));
-    install.env("CARGO_PROFILE_DEV_OPT_LEVEL", "0").env_remove("RUSTC_WORKSPACE_WRAPPER");
+    // Unlike a profile setting, these flags also reach the packages that `Cargo.toml` optimizes, which cargo compiles
+    // once for each program.
+    install.env("RUSTFLAGS", "-C opt-level=0 -C debug-assertions=off").env_remove("RUSTC_WORKSPACE_WRAPPER");
     ensure!(install.status()?.success(), "cargo install failed");
 
     let _turn = in_turn();
