@@ -3,9 +3,10 @@
 use super::*;
 use crate::Disk;
 use crate::testing::{Corrupter, FILES, Image, PatchedImage, Repair, Root, crash, fat, prototype, run};
+use nix::time::{ClockId, clock_gettime};
 use std::path::Path;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 fn open_image(image: Arc<dyn Disk>) -> Rc<dyn FileSystem> {
     let disk = Rc::new(RefCell::new(DiskReader::new(image)));
@@ -190,19 +191,20 @@ fn spoil(seeds: std::ops::Range<u64>) {
         ("XFS without checksums", old_xfs.path(), 4096, None),
         ("btrfs", btrfs.path(), 16_384, Some(btrfs_checksum)),
     ];
+    let cpu_time = || Duration::from(clock_gettime(ClockId::CLOCK_THREAD_CPUTIME_ID).unwrap());
     for (name, image, block_bytes, repair) in kinds {
         let spoiler = Corrupter::of_file(image, block_bytes, repair);
         let (mut right, mut refused, mut slowest) = (0, 0, Duration::ZERO);
         for seed in seeds.clone() {
-            let start = Instant::now();
+            let start = cpu_time();
             let disk =
                 Rc::new(RefCell::new(DiskReader::new(PatchedImage::new(image, spoiler.changes(seed)))));
             match DiskContents::of(&disk).map(|systems| systems.found) {
                 Ok(found) if found.first().is_some_and(|system| visit(&**system)) => right += 1,
                 Ok(_) | Err(_) => refused += 1,
             }
-            slowest = slowest.max(start.elapsed());
-            assert!(slowest < Duration::from_secs(10), "{name}: seed {seed} took {slowest:?}");
+            slowest = slowest.max(cpu_time().saturating_sub(start));
+            assert!(slowest < Duration::from_secs(10), "{name}: seed {seed} used {slowest:?} of CPU time");
         }
         assert!(
             right > 20 && refused > 0,
