@@ -203,13 +203,9 @@ static STEPS: &[Step] = &[
     lab_step("long-lab-containers", "nginx, PostgreSQL and Podman", || lab::run_group(Group::Containers)),
     lab_step("long-lab-templates", "cloud images as templates", || lab::run_group(Group::Templates)),
     lab_step("long-lab-debian", "operations on a running Debian", || lab::run_group(Group::Debian)),
-    Step::new("long-file-systems", "the boot loader on corrupted file systems", long_file_systems)
-        .tools(&[DISK_TOOLS])
-        .background()
-        .long(),
-    Step::new("long-simulations", "the simulated pool without each safety rule", long_simulations)
-        .background()
-        .long(),
+    release_step("long-openapi", "Schemathesis and a generated client", long_openapi)
+        .tools(&[NETWORK_TOOLS, "virtualenv curl jq"])
+        .background(),
     Step::new("long-tests", "the crates' tests that are marked as long", long_tests)
         .needs(TESTS)
         .tools(&["virtualenv minio"])
@@ -255,8 +251,6 @@ static STEPS: &[Step] = &[
         .tools(&[NETWORK_TOOLS, "zstd git"])
         .only_with_kvm()
         .long(),
-    release_step("long-openapi", "Schemathesis and a generated client", long_openapi)
-        .tools(&[NETWORK_TOOLS, "virtualenv curl jq"]),
     Step::new("long-processors", "Linux on recorded CPU models", lab::processors::run).needs(TESTS).long(),
     Step::new("long-q35", "Debian and memtest86+ on q35", || long_q35(&[SYSTEMS, "--skip", INSTALLER]))
         .needs(PROGRAMS)
@@ -299,6 +293,14 @@ static STEPS: &[Step] = &[
     release_step("long-chaos-q35", "a campaign with VMs of both machines", || {
         long_chaos("--q35-vms 1 --minutes 10")
     }),
+    // The soak test leaves about one CPU unused.
+    Step::new("long-file-systems", "the boot loader on corrupted file systems", long_file_systems)
+        .tools(&[DISK_TOOLS])
+        .lane(Lane::Idle)
+        .long(),
+    Step::new("long-simulations", "the simulated pool without each safety rule", long_simulations)
+        .lane(Lane::Idle)
+        .long(),
     release_step(
         "long-soak",
         "everything at once on five hosts, whose use of resources must level off",

@@ -163,7 +163,7 @@ impl<'a> Runner<'a> {
             }
         }
         let next = waiting.pop_front_if(|step| !self.is_foreground_busy && !self.is_blocked(step));
-        for background in self.background.iter().filter(|it| it.step.tier != Tier::Long) {
+        for background in self.background.iter().filter(|it| it.step.is_idle()) {
             let is_alone = !self.is_foreground_busy && next.is_none();
             background.set_session_nice(if is_alone { NICE_NORMAL } else { NICE_IDLE });
         }
@@ -171,7 +171,7 @@ impl<'a> Runner<'a> {
             println!("── {}", step.name);
             let mut command = (self.command)(step);
             // A long step in the background does not yield its CPU.
-            if self.background.iter().any(|it| it.step.tier == Tier::Long) {
+            if self.background.iter().any(|it| !it.step.is_idle()) {
                 let pools = reduced_pools(*POOLS, std::env::var_os(POOLS_VARIABLE).is_some());
                 command.env(POOLS_VARIABLE, pools.to_string());
             }
@@ -196,7 +196,7 @@ impl<'a> Runner<'a> {
         let mut command = (self.command)(step);
         command.stdin(Stdio::piped()).stdout(log.try_clone()?).stderr(log);
         command.env(LOCK_VARIABLE, path.with_extension("lock"));
-        let policy = if step.tier == Tier::Long { libc::SCHED_OTHER } else { libc::SCHED_IDLE };
+        let policy = if step.is_idle() { libc::SCHED_IDLE } else { libc::SCHED_OTHER };
         // SAFETY: between fork and exec, `enter_session` only makes two system calls and does not allocate.
         unsafe { command.pre_exec(move || enter_session(policy)) };
         let (pid, stdin) = self.spawn(step, &mut command)?;
@@ -337,6 +337,17 @@ mod tests {
             script("c", "touch c").long(),
         ];
         assert_eq!(results(&STEPS), "a b c");
+    }
+
+    #[test]
+    fn an_exclusive_step_runs_beside_the_idle_lane() {
+        static STEPS: [Step; 2] = [
+            script("a", "until [ -e b ]; do sleep 0.01; done; chrt -p $$ | grep IDLE")
+                .lane(Lane::Idle)
+                .long(),
+            script("b", "touch b; ! printenv POOL_TESTS_POOLS").long().exclusive(),
+        ];
+        assert_eq!(results(&STEPS), "a b");
     }
 
     #[test]
