@@ -119,7 +119,8 @@ const fn release_step(name: &'static str, about: &'static str, run: fn() -> Resu
     Step::new(name, about, run).needs(&["build", RELEASE]).long()
 }
 
-const fn lab_step(name: &'static str, about: &'static str, run: fn() -> Result<()>) -> Step {
+/// A [`release_step`] in the background lane.
+const fn background_step(name: &'static str, about: &'static str, run: fn() -> Result<()>) -> Step {
     release_step(name, about, run).background()
 }
 
@@ -192,20 +193,23 @@ static STEPS: &[Step] = &[
         .full(),
     Step::new(RELEASE, "builds the programs of a release", build_release).background().long(),
     // The lab machine uses one CPU, so the steps that follow run beside it.
-    lab_step("long-lab", "the VMM and the VM process with Linux", || lab::run_group(Group::Machine)),
-    lab_step("long-lab-boots", "repeated boots and migrations of Linux", || lab::run_group(Group::Boots)),
-    lab_step("long-lab-pool", "the demo, and two Linux guests on three hosts", || {
+    background_step("long-lab", "the VMM and the VM process with Linux", || lab::run_group(Group::Machine)),
+    background_step("long-lab-boots", "repeated boots and migrations of Linux", || {
+        lab::run_group(Group::Boots)
+    }),
+    background_step("long-lab-pool", "the demo, and two Linux guests on three hosts", || {
         lab::run_group(Group::Pool)
     }),
-    lab_step("long-lab-hosts", "the host check, q35 with KVM, and WireGuard", || {
+    background_step("long-lab-hosts", "the host check, q35 with KVM, and WireGuard", || {
         lab::run_group(Group::Hosts)
     }),
-    lab_step("long-lab-containers", "nginx, PostgreSQL and Podman", || lab::run_group(Group::Containers)),
-    lab_step("long-lab-templates", "cloud images as templates", || lab::run_group(Group::Templates)),
-    lab_step("long-lab-debian", "operations on a running Debian", || lab::run_group(Group::Debian)),
-    release_step("long-openapi", "Schemathesis and a generated client", long_openapi)
-        .tools(&[NETWORK_TOOLS, "virtualenv curl jq"])
-        .background(),
+    background_step("long-lab-containers", "nginx, PostgreSQL and Podman", || {
+        lab::run_group(Group::Containers)
+    }),
+    background_step("long-lab-templates", "cloud images as templates", || lab::run_group(Group::Templates)),
+    background_step("long-lab-debian", "operations on a running Debian", || lab::run_group(Group::Debian)),
+    background_step("long-openapi", "Schemathesis and a generated client", long_openapi)
+        .tools(&[NETWORK_TOOLS, "virtualenv curl jq"]),
     Step::new("long-tests", "the crates' tests that are marked as long", long_tests)
         .needs(TESTS)
         .tools(&["virtualenv minio"])
@@ -278,7 +282,7 @@ static STEPS: &[Step] = &[
     })
     .exclusive(),
     // A campaign mostly waits, so three run at a time.
-    release_step("long-mistakes", "each operator mistake ten times", || long_chaos("people")).background(),
+    background_step("long-mistakes", "each operator mistake ten times", || long_chaos("people")),
     release_step("long-chaos-backups", "backups, restores and apply on a target that throttles", || {
         long_chaos("model --backups --minutes 10")
     })
