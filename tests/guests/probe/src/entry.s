@@ -1,5 +1,6 @@
 # From the PVH entry (32-bit protected mode, no paging, start information in ebx) to Rust in long mode.
 # Identity mapping of the first 16 GiB by 2 MiB pages: memory below 3 GiB, the device windows, and memory above 4 GiB.
+# The same mapping is repeated at 512 GiB, for `tcg.rs`.
 
     .section .note.Xen, "a", @note
     .align 4
@@ -17,8 +18,9 @@ pvh_entry:
     cld
     movl $stack_top, %esp
 
-    movl $page_tables, %edi     # level 4, entry 0
+    movl $page_tables, %edi     # level 4, entries 0 and 1
     movl $page_tables + 0x1000 + 3, (%edi)
+    movl $page_tables + 0x1000 + 3, 8(%edi)
     movl $page_tables + 0x1000, %edi
     movl $page_tables + 0x2000 + 3, %eax
     movl $16, %ecx

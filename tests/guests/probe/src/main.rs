@@ -43,6 +43,7 @@ mod runtime;
 mod serial;
 mod sleep;
 mod start;
+mod tcg;
 mod tcp;
 mod tpm;
 mod virtio;

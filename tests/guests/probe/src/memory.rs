@@ -4,7 +4,7 @@
 //! during a migration, without waiting for the console.
 
 use crate::serial::say;
-use crate::sleep;
+use crate::{sleep, tcg};
 use core::arch::asm;
 use core::ops::Range;
 use core::ptr;
@@ -89,6 +89,7 @@ pub struct Walker {
     high_start: u64,
     /// Whether the pages of the working set contain only zeros before the first pass over them.
     is_zero: bool,
+    is_tcg: bool,
     pages: u64,
     next: u64,
     /// Number of pages visited in the current pass over the working set.
@@ -128,6 +129,7 @@ impl Walker {
             low_pages,
             high_start,
             is_zero,
+            is_tcg: tcg::is_accelerator(),
             pages,
             next: 0,
             done: 0,
@@ -160,6 +162,10 @@ impl Walker {
                 Step::Noise => self.noise(errors),
                 Step::Sweep if self.pass == 0 => return self.mark_all(),
                 Step::Sweep => return self.sweep(errors),
+            }
+            if self.is_tcg {
+                // SAFETY: the page lies in identity-mapped memory that nothing else uses.
+                unsafe { tcg::mark_dirty(self.address(self.next)) };
             }
             self.go_on();
             if rate != 0 && walked % PACE_PAGES == 0 {
