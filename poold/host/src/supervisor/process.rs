@@ -311,7 +311,8 @@ fn is_locked(directory: &Path) -> io::Result<bool> {
         Err(error) => return Err(error),
     };
     match lock.try_lock() {
-        Ok(()) => Ok(false),
+        // Unlock explicitly, because a child that is being forked may have a copy of the descriptor.
+        Ok(()) => lock.unlock().map(|()| false),
         Err(fs::TryLockError::WouldBlock) => Ok(true),
         Err(fs::TryLockError::Error(error)) => Err(error),
     }

@@ -11,8 +11,10 @@
 //! number and by the free space not yet reserved for others. An upload without progress for a day is removed.
 
 use catalogue::{FREE_BYTES_MIN, IMAGE_BYTES_MAX};
+use nix::errno::Errno;
+use nix::fcntl::{Flock, FlockArg};
 use nix::sys::statvfs::statvfs;
-use std::fs::{self, File, TryLockError};
+use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::{FileExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
@@ -292,17 +294,17 @@ fn find_upload(folder: &Path) -> Result<Option<UploadFile>, UploadError> {
     Ok(None)
 }
 
-/// Opens an upload's file with an exclusive lock.
-fn locked(path: &Path) -> Result<File, UploadError> {
+/// Opens an upload's file with an exclusive lock. `Flock` unlocks when it is dropped. Closing the file would not, while a
+/// child process between fork and exec has a copy of the descriptor.
+fn locked(path: &Path) -> Result<Flock<File>, UploadError> {
     let file = match File::options().write(true).open(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Err(UploadError::Missing),
         file => file.map_err(at(path))?,
     };
-    match file.try_lock() {
-        Ok(()) => Ok(file),
-        Err(TryLockError::WouldBlock) => Err(UploadError::Busy),
-        Err(TryLockError::Error(source)) => Err(at(path)(source)),
-    }
+    Flock::lock(file, FlockArg::LockExclusiveNonblock).map_err(|(_, errno)| match errno {
+        Errno::EWOULDBLOCK => UploadError::Busy,
+        errno => at(path)(errno.into()),
+    })
 }
 
 /// A complete upload, locked for import.
@@ -310,7 +312,7 @@ fn locked(path: &Path) -> Result<File, UploadError> {
 pub struct CompleteUpload {
     folder: PathBuf,
     file: String,
-    _lock: File,
+    _lock: Flock<File>,
 }
 
 impl CompleteUpload {
@@ -366,6 +368,15 @@ mod tests {
         assert!(matches!(next.remove(ID), Err(UploadError::Busy)));
         whole.remove();
         assert!(matches!(next.lock_complete(ID), Err(UploadError::Missing)));
+    }
+
+    #[test]
+    fn inherited_descriptor_does_not_keep_an_upload_locked() {
+        let (root, uploads) = uploads();
+        uploads.add(ID, 10, 0, b"x").unwrap();
+        let _inherited =
+            locked(&root.path().join("uploads").join(ID).join("10")).unwrap().try_clone().unwrap();
+        assert_eq!(uploads.add(ID, 10, 1, b"x").unwrap(), 2);
     }
 
     #[test]

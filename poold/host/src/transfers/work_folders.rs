@@ -1,8 +1,10 @@
 //! Folders for pulling and unpacking container images. A folder is in use while it is locked, so a new daemon can tell
 //! which ones are left over.
 
+use nix::errno::Errno;
+use nix::fcntl::{Flock, FlockArg};
 use std::cmp::Reverse;
-use std::fs::{self, DirBuilder, File, TryLockError};
+use std::fs::{self, DirBuilder, File};
 use std::io;
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
@@ -15,7 +17,7 @@ const LOCK_INTERVAL: Duration = Duration::from_millis(100);
 #[derive(Debug)]
 pub struct WorkFolder {
     pub path: PathBuf,
-    _lock: File,
+    _lock: Flock<File>,
 }
 
 impl WorkFolder {
@@ -31,14 +33,14 @@ impl WorkFolder {
     }
 
     fn try_lock(path: &Path) -> io::Result<Option<Self>> {
-        let lock = match File::open(path) {
+        let folder = match File::open(path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            lock => lock?,
+            folder => folder?,
         };
-        match lock.try_lock() {
-            Err(TryLockError::WouldBlock) => return Ok(None),
-            locked => locked?,
-        }
+        let lock = match Flock::lock(folder, FlockArg::LockExclusiveNonblock) {
+            Err((_, Errno::EWOULDBLOCK)) => return Ok(None),
+            lock => lock.map_err(|(_, errno)| errno)?,
+        };
         // The previous holder may have removed the folder.
         let inode = lock.metadata()?.ino();
         let is_current = path.metadata().is_ok_and(|current| current.ino() == inode);
