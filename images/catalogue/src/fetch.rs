@@ -8,10 +8,12 @@ use crate::entry::{Signature, System};
 use crate::local_image::{self, LocalImage, hash_into};
 use crate::proof::Proof;
 use crate::signature::{Gpgv, SignatureError, SignatureVerifier, SignedText};
+use nix::errno::Errno;
+use nix::fcntl::{Flock, FlockArg};
 use nix::sys::statvfs::fstatvfs;
 use pool_http::{Dial, FileResponse, Http, HttpError, RedirectPolicy};
 use ring::digest::Context;
-use std::fs::{File, TryLockError};
+use std::fs::File;
 use std::io::{self, Seek as _, SeekFrom, Write as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -274,7 +276,8 @@ impl Fetcher {
 /// A partially downloaded image.
 struct Part {
     path: PathBuf,
-    file: File,
+    /// Unlocked on drop, even if a child process between fork and exec has a copy of the descriptor.
+    file: Flock<File>,
     len: u64,
     /// Running hash of the bytes downloaded into `file` so far.
     hash: Context,
@@ -286,13 +289,11 @@ impl Part {
         let path = folder.join(format!(".{}.{digits}.part", system.name));
         let failed = |source| FetchError::Io { file: path.clone(), source };
         let mut options = File::options();
-        let mut file =
-            options.read(true).write(true).create(true).truncate(false).open(&path).map_err(failed)?;
-        match file.try_lock() {
-            Ok(()) => {}
-            Err(TryLockError::WouldBlock) => return Err(FetchError::Busy { file: path }),
-            Err(TryLockError::Error(source)) => return Err(failed(source)),
-        }
+        let file = options.read(true).write(true).create(true).truncate(false).open(&path).map_err(failed)?;
+        let mut file = match Flock::lock(file, FlockArg::LockExclusiveNonblock) {
+            Err((_, Errno::EWOULDBLOCK)) => return Err(FetchError::Busy { file: path }),
+            locked => locked.map_err(|(_, errno)| failed(errno.into()))?,
+        };
         let mut hash = Context::new(checksum.algorithm());
         let len = hash_into(&mut file, &mut hash).map_err(failed)?;
         Ok(Self { path, file, len, hash })
@@ -315,7 +316,7 @@ impl Part {
         if len > IMAGE_BYTES_MAX {
             return Err(FetchError::TooLarge { url: answer.url.to_string() });
         }
-        let room = fstatvfs(&self.file).map_err(|errno| self.failed(errno.into()))?;
+        let room = fstatvfs(&*self.file).map_err(|errno| self.failed(errno.into()))?;
         let free = room.blocks_available().saturating_mul(room.fragment_size());
         let needed = len.saturating_sub(self.len);
         if needed > free {
@@ -347,5 +348,24 @@ impl Part {
         let kept = self.file.sync_all().and_then(|()| std::fs::rename(&self.path, &path));
         kept.map_err(|source| self.failed(source))?;
         Ok(path)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Catalogue;
+    use ring::digest::{SHA256, digest};
+
+    #[test]
+    fn inherited_descriptor_does_not_keep_a_partial_download_locked() {
+        let (folder, catalogue) = (tempfile::tempdir().unwrap(), Catalogue::shipped());
+        let system = catalogue.systems().next().unwrap();
+        let open = || Part::open(folder.path(), system, &Checksum::of(digest(&SHA256, b"")));
+        let held = open().unwrap();
+        let _inherited = held.file.try_clone().unwrap();
+        assert!(matches!(open(), Err(FetchError::Busy { .. })));
+        drop(held);
+        open().unwrap();
     }
 }

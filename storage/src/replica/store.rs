@@ -17,7 +17,9 @@ use super::worker::fair_queue::FairQueue;
 use super::worker::{Completer, Done, InlineWrite, OpWaiter, Worker};
 use crate::log::{Disk, LogError};
 use crate::types::ReplicaHistory;
-use std::fs::{File, TryLockError};
+use nix::errno::Errno;
+use nix::fcntl::{Flock, FlockArg};
+use std::fs::File;
 use std::io;
 use std::ops::Deref;
 use std::path::{Path, PathBuf};
@@ -374,15 +376,28 @@ fn work(
     Ok(Next::GoOn)
 }
 
-/// Locks the store's directory, because two processes appending to one log would destroy it.
-fn lock(dir: &Path) -> io::Result<File> {
+/// Locks the store's directory, because two processes appending to one log would destroy it. `Flock` unlocks when it is
+/// dropped, even if a child process between fork and exec has a copy of the descriptor.
+fn lock(dir: &Path) -> io::Result<Flock<File>> {
     std::fs::create_dir_all(dir)?;
     let file = File::create(dir.join("lock"))?;
-    match file.try_lock() {
-        Ok(()) => Ok(file),
-        Err(TryLockError::WouldBlock) => {
-            Err(io::Error::new(io::ErrorKind::ResourceBusy, "another process has it open"))
-        }
-        Err(TryLockError::Error(error)) => Err(error),
+    Flock::lock(file, FlockArg::LockExclusiveNonblock).map_err(|(_, errno)| match errno {
+        Errno::EWOULDBLOCK => io::Error::new(io::ErrorKind::ResourceBusy, "another process has it open"),
+        errno => errno.into(),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn inherited_descriptor_does_not_keep_the_store_locked() {
+        let dir = tempfile::tempdir().unwrap();
+        let held = lock(dir.path()).unwrap();
+        let _inherited = held.try_clone().unwrap();
+        assert_eq!(lock(dir.path()).unwrap_err().kind(), io::ErrorKind::ResourceBusy);
+        drop(held);
+        lock(dir.path()).unwrap();
     }
 }
