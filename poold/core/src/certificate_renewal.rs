@@ -136,6 +136,8 @@ impl IdentityTask {
             let shows_ca = state.hosts.get(&me).and_then(|host| host.shows_ca);
             let key = state.hosts.get(&me).map(|host| host.public_key.clone());
             let names = state.hosts.get(&me).map(names_of_host);
+            // Holding the state for the whole pause would keep everything in memory that the pool deletes meanwhile.
+            drop(state);
             let differs = |state: &std::sync::Arc<PoolState>| {
                 let host = state.hosts.get(&me);
                 let now = host.and_then(|host| host.shows_ca);

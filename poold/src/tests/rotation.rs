@@ -129,3 +129,16 @@ async fn the_authority_is_replaced_while_the_pool_works() {
     eventually("the pool decides", async || pool.change(0, 1).await.is_ok()).await;
     pool.grow().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn waiting_identity_task_does_not_retain_an_old_pool_state() {
+    let pool = TestPool::new(1).await;
+    let (host, consensus) = (pool.hosts[0].id, pool.hosts[0].consensus());
+    let shown_ca = || consensus.local().hosts.get(&host).unwrap().shows_ca;
+    eventually("the host reports its CA", async || shown_ca().is_some()).await;
+    let old = Arc::downgrade(&consensus.local());
+    let labels = [("rack".to_owned(), Some("1".to_owned()))].into();
+    let command = Command::Host(HostCommand::SetHostLabels { host, labels });
+    consensus.propose(command, crate::test_pool::by_admin()).await.unwrap();
+    eventually("the old state is freed", async || old.strong_count() == 0).await;
+}
