@@ -72,6 +72,8 @@ fn a_disk_joins_a_running_host_gets_copies_and_leaves_while_a_guest_writes() -> 
 fn a_disk_breaks_alone_and_is_replaced() -> Result<()> {
     let _turn = in_turn();
     let pool = Pool::builder().timing(Timing::Fast).injection(Injection::Faults).start()?;
+    // If the machine's disk is fuller than a spare one, the balancer would move replicas while this test counts them.
+    pool.json(&["pool", "set", "disk-balance=off"])?;
     pool.create_volume("other", "16MiB", 3)?;
     let (ssd, point) = disk(&pool, "ssd")?;
     ssd.mount_at(&point)?;
