@@ -56,6 +56,11 @@ pub fn prepare_recipe(name: &str) -> Result<()> {
     install(&[KEYRING, tools_of(name)])
 }
 
+/// Ensures that the guest kernel and the BusyBox image for containers can be built.
+pub fn prepare_containers() -> Result<()> {
+    ["guest", "busybox"].into_iter().try_for_each(prepare_recipe)
+}
+
 /// Ensures that the tools for the nested lab are installed; it needs no KVM.
 pub fn prepare_lab() -> Result<()> {
     install(&[

@@ -271,7 +271,7 @@ static STEPS: &[Step] = &[
         .needs(PROGRAMS)
         .long(),
     Step::new("long-browser-containers", "containers in the web console, on emulated CPUs", || {
-        ["guest", "busybox"].into_iter().try_for_each(machine::prepare_recipe)?;
+        machine::prepare_containers()?;
         web::visit_containers(&programs())
     })
     .tools(BROWSER_TOOLS)
@@ -309,7 +309,7 @@ static STEPS: &[Step] = &[
         "long-soak",
         "everything at once on five hosts, whose use of resources must level off",
         || {
-            ["guest", "busybox"].into_iter().try_for_each(machine::prepare_recipe)?;
+            machine::prepare_containers()?;
             long_chaos("--soak --minutes 25")
         },
     )
