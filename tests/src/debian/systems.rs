@@ -39,12 +39,15 @@ pub fn build(name: &'static str) -> Result<PathBuf> {
 pub fn tools_of(name: &str) -> &'static str {
     match name {
         "guest" => "mksquashfs depmod lz4",
-        "busybox" | "nginx" | "postgres" | "services" => "umoci skopeo",
+        "busybox" => "umoci skopeo /bin/busybox",
+        "nginx" | "postgres" | "services" => "umoci skopeo",
         "systemd" => "umoci skopeo mmdebstrap mke2fs",
         "small-kernel" => "make flex bison bc xz /usr/include/libelf.h",
-        "debian" | "installer" | "kubernetes" => {
-            "mmdebstrap mke2fs sfdisk mcopy xorriso dpkg-scanpackages bsdtar"
+        "debian" => "mke2fs sfdisk mcopy bsdtar",
+        "installer" | "memtest" => {
+            "grub-mkrescue /usr/lib/grub/i386-pc/grub-bios-setup xorriso dpkg-scanpackages bsdtar"
         }
+        "kubernetes" => "umoci bsdtar",
         "iperf" => "bsdtar",
         _ => "",
     }

@@ -16,7 +16,7 @@ pub fn run() -> Result<()> {
         machine::NETWORK_TOOLS,
         skip::tools::Q35,
         tests::debian::systems::tools_of(NAME),
-        "kube-apiserver openssl curl qemu-img",
+        "kube-apiserver openssl curl qemu-img mkfs.ext4",
     ])?;
     let image = package::csi::pack(Profile::Dev)?;
     let mut test =

@@ -426,7 +426,7 @@ fn long_openapi() -> Result<()> {
 fn long_q35(filters: &[&str]) -> Result<()> {
     install(END_TO_END_TOOLS)?;
     install(&["virtualenv"])?;
-    machine::prepare_recipe("installer")?;
+    ["debian", "installer", "memtest"].into_iter().try_for_each(machine::prepare_recipe)?;
     suites::end_to_end(&END_TO_END, &[&["--ignored"], filters].concat())
 }
 
