@@ -2,7 +2,7 @@
 //! longest tail.
 //!
 //! Members of the in-sync set differ by at most the writes that an owner had in flight, so one write window's worth is
-//! kept. A store with many volumes keeps less; a member that lacks more is then resynced instead.
+//! kept. A store with many volumes or little space keeps less; a member that lacks more is then resynced instead.
 
 use super::live::LiveSegments;
 use crate::limits::{WINDOW_BYTES, write_cost};
@@ -77,7 +77,16 @@ impl RecentWrites {
 
     /// Drops the oldest writes beyond the window, and beyond the share of one of a store's `volumes`.
     pub fn keep_share(&mut self, volumes: usize, live: &mut LiveSegments) {
-        while self.cost > WINDOW_BYTES || self.writes.len() * volumes > STORE_WRITES_MAX {
+        self.trim(WINDOW_BYTES, STORE_WRITES_MAX / volumes.max(1), live);
+    }
+
+    /// Drops the older half of the writes, by their size.
+    pub fn halve(&mut self, live: &mut LiveSegments) {
+        self.trim(self.cost / 2, usize::MAX, live);
+    }
+
+    fn trim(&mut self, cost_max: usize, writes_max: usize, live: &mut LiveSegments) {
+        while self.cost > cost_max || self.writes.len() > writes_max {
             let Some(oldest) = self.writes.pop_front() else { return };
             self.cost -= oldest.cost();
             live.release_blocks(oldest.segment, oldest.blocks());

@@ -8,6 +8,8 @@ use crate::log::{Disk, SegmentId};
 use crate::safety::Rule;
 use crate::types::Tail;
 use proptest::prelude::*;
+use rand::rngs::StdRng;
+use rand::{Rng as _, SeedableRng as _};
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use types::limits::BLOCK_BYTES;
@@ -183,6 +185,34 @@ fn gives_up_segments(mut store: Store, count: usize) {
         "{} of {before}",
         store.segments()
     );
+}
+
+/// Each volume has a full window of recent writes. Together they are as large as the garbage that the disk has room for.
+#[test]
+fn recent_writes_of_many_volumes_do_not_fill_the_disk() {
+    const VOLUMES: u64 = 14;
+    const WRITES_PER_VOLUME: u64 = 22;
+    const WRITE_BLOCKS: u32 = 64;
+    // Recent writes are first mostly live data, and then mostly overwritten.
+    for hot_writes in [WRITES_PER_VOLUME, 1] {
+        let mut store = Store::on(RamDisk::with_segments(1024));
+        store.disk.segments_max.store(26, Ordering::Relaxed);
+        let mut random = StdRng::seed_from_u64(1);
+        let fill = (0..VOLUMES * WRITES_PER_VOLUME).map(|at| (at % VOLUMES, at / VOLUMES));
+        let overwrites =
+            (0..600).map(|_| (random.random_range(0..VOLUMES), random.random_range(0..hot_writes)));
+        let mut expected = BTreeMap::new();
+        for (round, (volume, at)) in fill.chain(overwrites).enumerate() {
+            let (volume, first) = (VolumeId(volume + 1), at * u64::from(WRITE_BLOCKS));
+            store.write(volume, first, WRITE_BLOCKS, Some(round as u8));
+            expected.insert((volume, first), round as u8);
+            assert!(!store.engine.is_full(), "full in round {round}, with {hot_writes} hot writes");
+        }
+        store.reopen();
+        for ((volume, first), fill) in expected {
+            assert_eq!(store.read(volume, first), Some(fill));
+        }
+    }
 }
 
 proptest! {

@@ -4,11 +4,13 @@
 //! segment with the least live data. One ranking of all segments yields a fixed share of them, so the cost for each
 //! victim does not grow with the disk.
 
+use crate::limits::WINDOW_BYTES;
 use crate::log::SegmentId;
 use crate::replica::catalog::Catalog;
 use crate::replica::engine::Engine;
 use std::cmp::Reverse;
 use std::ops::RangeInclusive;
+use types::limits::BLOCK_BYTES;
 
 /// Garbage collection starts when the live share of the log falls below the disk's usage percentage, clamped to this
 /// range. A higher threshold would make it write more than twice as much as the guests. A lower one leaves more
@@ -21,6 +23,10 @@ const DEFERRED_LIVE_PERCENT: u64 = 33;
 
 /// Maximum percentage of live data in a segment chosen for garbage collection; above it, almost nothing is freed.
 const VICTIM_PERCENT_MAX: u64 = 95;
+
+/// Under space pressure, recent writes may amount to one part in this many of the garbage. Each counts as live in addition
+/// to the blocks that the maps point to, so those of many volumes could make every segment of a small disk look full.
+const RECENT_SHARE_DIVISOR: u64 = 4;
 
 /// A log with at most this many segments in use is not collected unless the disk is short of space.
 const SEGMENTS_MIN: u64 = 6;
@@ -57,6 +63,9 @@ impl<T> Engine<T> {
     /// Picks the next victim, if the log holds too much garbage or the disk `is_pressed` for space.
     pub(super) fn victim(&mut self, is_pressed: bool) -> Option<Victim> {
         let current = self.log.segment().filter(|_| is_pressed || self.is_wasteful())?;
+        if is_pressed {
+            self.limit_recent_writes();
+        }
         let (garbage, budget) = (self.garbage_blocks(), self.gc_budget());
         let change = |[old_garbage, old_budget]: [u64; 2]| {
             garbage.abs_diff(old_garbage).max(budget.abs_diff(old_budget))
@@ -80,6 +89,19 @@ impl<T> Engine<T> {
         });
         self.gc.fruitless_at = victim.is_none().then_some([garbage, budget]);
         victim
+    }
+
+    /// Drops the oldest recent writes of all volumes, until they fit into one write window or their share of the garbage.
+    fn limit_recent_writes(&mut self) {
+        let blocks_max =
+            (self.garbage_blocks() / RECENT_SHARE_DIVISOR).max((WINDOW_BYTES / BLOCK_BYTES) as u64);
+        while self.reader.look(|catalog| catalog.recent_segments.total()) > blocks_max {
+            self.reader.change_after_yield(|Catalog { volumes, recent_segments, .. }| {
+                volumes.values_mut().for_each(|volume| volume.recent.halve(recent_segments));
+            });
+            self.account_segments();
+            self.gc.fruitless_at = None;
+        }
     }
 
     fn is_wasteful(&self) -> bool {
