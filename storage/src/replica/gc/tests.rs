@@ -22,6 +22,14 @@ const ROUNDS: u64 = 2_000;
 /// current segment and those awaiting a checkpoint.
 const SEGMENTS_MAX: usize = 2 * (WINDOW_BYTES / BLOCK_BYTES + 100) / SEGMENT_BLOCKS + 24;
 
+fn run_until_idle(store: &mut Store) {
+    let mut steps = 0..10_000;
+    while store.engine.is_busy() {
+        steps.next().expect("the store becomes idle");
+        store.engine.commit(&mut |(), _| {}).unwrap();
+    }
+}
+
 #[test]
 fn a_block_that_is_never_written_again_does_not_keep_its_segment() {
     let (cold, hot) = (VolumeId(1), VolumeId(2));
@@ -151,11 +159,7 @@ fn a_restart_after_a_burst_collects_its_garbage_in_bounded_work() {
     };
     assert!(log_percent(&store) > 230, "{}", log_percent(&store));
     store.reopen();
-    let mut steps = 0..10_000;
-    while store.engine.is_busy() {
-        steps.next().expect("the store becomes idle");
-        store.engine.commit(&mut |(), _| {}).unwrap();
-    }
+    run_until_idle(&mut store);
     assert!(log_percent(&store) < 210, "{}", log_percent(&store));
 }
 
@@ -175,11 +179,7 @@ fn gives_up_segments(mut store: Store, count: usize) {
     assert!(store.engine.reader().usage().unwrap().needs_watching());
     store.engine.check_space();
     store.engine.commit(&mut |(), _| {}).unwrap();
-    let mut steps = 0..10_000;
-    while store.engine.is_busy() {
-        steps.next().expect("the store becomes idle");
-        store.engine.commit(&mut |(), _| {}).unwrap();
-    }
+    run_until_idle(&mut store);
     assert!(
         store.segments() + count <= before && !store.engine.is_full(),
         "{} of {before}",
@@ -213,6 +213,28 @@ fn recent_writes_of_many_volumes_do_not_fill_the_disk() {
             assert_eq!(store.read(volume, first), Some(fill));
         }
     }
+}
+
+/// A full disk gets no writes that would replace the recent ones, so it must drop them while it is idle.
+#[test]
+fn full_disk_frees_the_recent_writes_of_many_volumes() {
+    const VOLUMES: u64 = 32;
+    const WRITES_PER_VOLUME: u8 = 8;
+    let mut store = Store::on(RamDisk::with_segments(1024));
+    for round in 1..=WRITES_PER_VOLUME {
+        (1..=VOLUMES).for_each(|volume| store.write(VolumeId(volume), 0, 64, Some(round)));
+    }
+    store.settle();
+    let before = store.segments();
+    store.disk.segments_max.store(before as u64 + 2, Ordering::Relaxed);
+    store.engine.check_space();
+    store.engine.watch_headroom();
+    assert!(store.engine.is_full());
+    store.engine.commit(&mut |(), _| {}).unwrap();
+    run_until_idle(&mut store);
+    assert!(!store.engine.is_full(), "{} of {before} segments remain", store.segments());
+    store.reopen();
+    (1..=VOLUMES).for_each(|volume| assert_eq!(store.read(VolumeId(volume), 63), Some(WRITES_PER_VOLUME)));
 }
 
 proptest! {
