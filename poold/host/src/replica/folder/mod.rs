@@ -50,6 +50,10 @@ const STORE_ENTRIES: [&str; 10] = [
     "segments.tmp",
 ];
 
+/// Files that a running store may write again after its directory was emptied, until the daemon notices that. They only
+/// describe data, so they mean nothing without it.
+const HOUSEKEEPING_FILES: [&str; 4] = ["labels", "labels.tmp", "unclaimed", "unclaimed.tmp"];
+
 /// The reason why a directory can't be served or used for a disk.
 #[derive(Debug, thiserror::Error)]
 pub enum FolderError {
@@ -243,8 +247,10 @@ impl DiskFolder {
         }
         let label = match self.label()? {
             None => {
-                self.check_empty()?;
+                let leftovers = if store.is_some() { &HOUSEKEEPING_FILES[..] } else { &[] };
+                self.check_empty(leftovers)?;
                 self.check_free()?;
+                self.remove_entries(leftovers)?;
                 let disk = new_disk().map_err(|source| self.io(source))?;
                 Label { owner: owner.clone(), store, disk, starts: 0, owns_folder }
             }
@@ -284,7 +290,7 @@ impl DiskFolder {
                 Some(other) => FolderError::NotMounted { path: self.path.clone(), other },
                 None => {
                     let empty = || FolderError::Empty { path: self.path.clone() };
-                    self.check_empty().err().unwrap_or_else(empty)
+                    self.check_empty(&HOUSEKEEPING_FILES).err().unwrap_or_else(empty)
                 }
             });
         };
@@ -351,14 +357,8 @@ impl DiskFolder {
             return Err(FolderError::Exchanged { path: self.path.clone() });
         }
         let owns_folder = self.label().is_ok_and(|label| label.is_some_and(|label| label.owns_folder));
-        for name in STORE_ENTRIES.iter().chain([&LABEL]) {
-            let path = self.path.join(name);
-            let removed = if path.is_dir() { fs::remove_dir_all(&path) } else { fs::remove_file(&path) };
-            match removed {
-                Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(self.io(error)),
-                _ => {}
-            }
-        }
+        self.remove_entries(&STORE_ENTRIES)?;
+        self.remove_entries(&[LABEL])?;
         if owns_folder {
             // Remove the disk's directory if it is empty. Ignore a failure: the directory must stay if it holds other
             // files.
@@ -368,6 +368,18 @@ impl DiskFolder {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(self.io(error)),
             _ => Ok(()),
         }
+    }
+
+    fn remove_entries(&self, names: &[&str]) -> Result<(), FolderError> {
+        for name in names {
+            let path = self.path.join(name);
+            let removed = if path.is_dir() { fs::remove_dir_all(&path) } else { fs::remove_file(&path) };
+            match removed {
+                Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(self.io(error)),
+                _ => {}
+            }
+        }
+        Ok(())
     }
 
     fn io(&self, source: io::Error) -> FolderError {
@@ -395,10 +407,14 @@ impl DiskFolder {
         Ok(others.find(shares))
     }
 
-    fn check_empty(&self) -> Result<(), FolderError> {
+    /// Fails if the directory holds anything but regular files named in `ignored`.
+    fn check_empty(&self, ignored: &[&str]) -> Result<(), FolderError> {
         for entry in fs::read_dir(&self.path).map_err(|source| self.io(source))? {
-            let example = entry.map_err(|source| self.io(source))?.file_name();
-            if example != LOST_AND_FOUND {
+            let entry = entry.map_err(|source| self.io(source))?;
+            let example = entry.file_name();
+            let is_ignored = ignored.iter().any(|name| example == *name)
+                && entry.file_type().is_ok_and(|kind| kind.is_file());
+            if example != LOST_AND_FOUND && !is_ignored {
                 let example = example.to_string_lossy().into_owned();
                 return Err(FolderError::NotEmpty { path: self.path.clone(), example });
             }

@@ -64,6 +64,31 @@ fn a_start_makes_no_folder_and_fills_none() {
 }
 
 #[test]
+fn files_written_after_a_disk_was_emptied_do_not_prevent_its_replacement() {
+    let host = Host::started();
+    let folder = host.folder();
+    let replace = || folder.prepare(&owner(1), Some(DISK), unknown);
+    fs::remove_file(folder.path.join(LABEL)).unwrap();
+    for name in ["labels", "unclaimed", "labels.tmp"] {
+        fs::write(folder.path.join(name), "").unwrap();
+    }
+    assert!(matches!(folder.claim(&owner(1), DISK, unknown), Err(FolderError::Empty { .. })));
+    // On a new disk, files with these names are somebody else's.
+    assert!(matches!(folder.prepare(&owner(1), None, unknown), Err(FolderError::NotEmpty { .. })));
+
+    fs::create_dir(folder.path.join("segments")).unwrap();
+    assert!(matches!(replace(), Err(FolderError::NotEmpty { example, .. }) if example == "segments"));
+    assert!(folder.path.join("unclaimed").exists(), "a refused command has deleted a file");
+    fs::rename(folder.path.join("segments"), folder.path.join("unclaimed.tmp")).unwrap();
+    assert!(matches!(replace(), Err(FolderError::NotEmpty { .. })), "a directory is never deleted");
+    fs::remove_dir(folder.path.join("unclaimed.tmp")).unwrap();
+
+    replace().unwrap();
+    folder.claim(&owner(1), DISK, unknown).unwrap();
+    assert_eq!(fs::read_dir(&folder.path).unwrap().count(), 1, "only the label remains");
+}
+
+#[test]
 fn two_folders_of_one_disk_are_no_two_disks() {
     let host = Host::started();
     let (first, second) = (host.folder().path, host.other.path().join("second"));
