@@ -56,7 +56,7 @@ use run::RunState;
 use std::fs::File;
 use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Instant;
 use tokio::runtime::Handle;
@@ -123,6 +123,8 @@ pub struct QemuEngine {
     serial: Arc<Serial>,
     agent: Arc<PortLink>,
     vcpu_stats: Mutex<Vec<File>>,
+    /// Whether QEMU has started, and the watchdog follows it.
+    is_supervised: AtomicBool,
     /// `None` once the exit was reported, or QEMU was killed.
     on_exit: Mutex<Option<OnExit>>,
     /// Set when the guest has rebooted.
@@ -180,6 +182,7 @@ impl QemuEngine {
             serial,
             agent: PortLink::new(),
             vcpu_stats: Mutex::default(),
+            is_supervised: AtomicBool::new(false),
             reboot_state: Mutex::default(),
             on_exit: Mutex::new(Some(config.on_exit)),
         }))

@@ -12,6 +12,7 @@ use super::nvram::NvramStore;
 use super::os::{socket_pair, spawn, spawn_relay};
 use qemu::fds;
 use qemu::nvram::TPM_BYTES_MAX;
+use std::convert::Infallible;
 use std::fs::File;
 use std::io::{self, Read as _, Write as _};
 use std::net::Shutdown;
@@ -20,6 +21,7 @@ use std::os::unix::fs::FileExt as _;
 use std::os::unix::net::UnixStream;
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 /// Size of the header of a TPM command or response: tag, total size and code.
@@ -49,17 +51,36 @@ pub(super) fn start(engine: Arc<QemuEngine>, nvram: Arc<NvramStore>) -> Result<O
     let arguments = ["socket", "--tpm2", "--ctrl", &control, "--tpmstate", &state];
     keeper.spawn(Program::Swtpm, arguments.map(String::from).to_vec(), None, inherited)?;
     let (qemu, swtpm) = (Arc::new(qemu), Arc::new(swtpm));
-    let commands = CommandRelay { state_file, nvram, engine };
-    for (from, to, commands) in [(qemu.clone(), swtpm.clone(), Some(commands)), (swtpm, qemu, None)] {
-        spawn_relay("tpm-control", move || {
-            let ended = relay_control(&from, &to, commands);
-            to.shutdown(Shutdown::Both).and(ended)
-        })?;
-    }
+    let commands = CommandRelay { state_file, nvram, engine: engine.clone() };
+    let (from, to) = (qemu.clone(), swtpm.clone());
+    spawn_relay("tpm-control", move || {
+        let Err(error) = relay_control(&from, &to, Some(commands));
+        to.shutdown(Shutdown::Both).and(Err(error))
+    })?;
+    spawn_relay("tpm-control", move || {
+        let Err(error) = relay_control(&swtpm, &qemu, None);
+        end_vm(&engine, &failed("relay a TPM control message")(error));
+        qemu.shutdown(Shutdown::Both)
+    })?;
     Ok(for_qemu)
 }
 
-fn relay_control(from: &UnixStream, to: &UnixStream, mut commands: Option<CommandRelay>) -> io::Result<()> {
+/// Kills QEMU before a relay closes its socket, or QEMU would tell the guest that its TPM has failed. While QEMU starts,
+/// no guest runs, and the closed socket makes the start fail.
+fn end_vm(engine: &QemuEngine, error: &QemuError) {
+    if engine.is_supervised.load(Ordering::SeqCst) {
+        engine.crash(error);
+        // `crash` kills nothing during an incoming migration, or if another thread has begun to report the exit. QEMU
+        // dies with its keeper, so a failure needs no handling.
+        let _ = engine.keeper.call(&Request::Kill);
+    }
+}
+
+fn relay_control(
+    from: &UnixStream,
+    to: &UnixStream,
+    mut commands: Option<CommandRelay>,
+) -> io::Result<Infallible> {
     let mut buffer = vec![0; MESSAGE_BYTES_MAX];
     loop {
         let (length, mut passed) = fds::receive(from, &mut buffer)?;
@@ -78,8 +99,7 @@ impl CommandRelay {
                 let response = execute(&qemu, &swtpm).map_err(failed("run a TPM command"));
                 let response = match response.and_then(|response| self.store().map(|()| response)) {
                     Ok(response) => response,
-                    // The socket stays open until the VM has ended, or QEMU would tell the guest that its TPM has failed.
-                    Err(error) => return self.engine.crash(&error),
+                    Err(error) => return end_vm(&self.engine, &error),
                 };
                 if (&qemu).write_all(&response).is_err() {
                     return;

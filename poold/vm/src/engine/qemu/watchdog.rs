@@ -27,6 +27,7 @@ const EXIT_DELAY: Duration = Duration::from_millis(100);
 
 impl QemuEngine {
     pub(super) fn supervise(&self, events: Receiver<Event>) -> Result<(), QemuError> {
+        self.is_supervised.store(true, Ordering::SeqCst);
         let engine = self.shared();
         spawn("qemu-events", move || events.iter().for_each(|event| engine.handle_event(&event)))?;
         let engine = self.shared();

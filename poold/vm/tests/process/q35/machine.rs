@@ -1,5 +1,6 @@
 //! Boot, confinement, fencing, and the failure of each process.
 
+use super::migration::Guest;
 use super::support::{PROBE, QEMU_UID, status_field};
 use crate::migration::LONG;
 use crate::support::{FIRMWARE, Host, VOLUME, VmProcess, until};
@@ -82,14 +83,30 @@ async fn a_guest_gets_no_answer_from_a_tpm_that_has_died() {
     let process = host.spawn_q35(1).await;
     process.boot(host.q35_config_with(1, &format!("{PROBE} tpm=1"), |pc| pc.tpm = true), LONG).await;
     process.wait_output("PROBE beat=2").await;
-    let swtpm = process.process("swtpm");
-    kill(swtpm, Signal::SIGSTOP).unwrap();
+    kill(process.process("swtpm"), Signal::SIGSTOP).unwrap();
+    assert_tpm_death_is_hidden(&process).await;
+}
+
+/// QEMU sets the locality through swtpm's control socket before the first command after a migration.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_guest_gets_no_answer_from_a_tpm_that_dies_after_a_migration() {
+    let mut guest = Guest::boot(&format!("{PROBE} tpm=1"), LONG).await;
+    guest.process.client.pause(v1::MachineChangeRequest {}).await.unwrap();
+    guest.migrate(|_| {}).await;
+    guest.process.wait_state("paused").await;
+    kill(guest.process.process("swtpm"), Signal::SIGSTOP).unwrap();
+    guest.process.client.resume(v1::MachineChangeRequest {}).await.unwrap();
+    assert_tpm_death_is_hidden(&guest.process).await;
+}
+
+/// Kills the stopped swtpm while the guest waits for it.
+async fn assert_tpm_death_is_hidden(process: &VmProcess) {
     until("the guest waits for its TPM", || async {
         // The guest uses its TPM after its disk, and before its heartbeat.
         process.console().await.lines().last()?.starts_with("PROBE disk").then_some(())
     })
     .await;
-    kill(swtpm, Signal::SIGKILL).unwrap();
+    kill(process.process("swtpm"), Signal::SIGKILL).unwrap();
     let (status, console) = (process.wait_state("stopped").await, process.console().await);
     assert!(status.guest_exit == "crash" && !console.contains("ERROR"), "{console}");
 }
