@@ -35,20 +35,10 @@ const RECORDS: &str = "disks";
 /// Name of the directory that `mkfs` creates in the root of an otherwise empty file system.
 const LOST_AND_FOUND: &str = "lost+found";
 
-/// Names of the files and subdirectories in a store's directory. The disk label is not listed, because it is deleted
-/// last.
-const STORE_ENTRIES: [&str; 10] = [
-    "segments",
-    "promises",
-    "checkpoints",
-    "superblock",
-    "cert.pem",
-    "key.pem",
-    "unclaimed",
-    "labels",
-    "lock",
-    "segments.tmp",
-];
+/// Names of the files and subdirectories in a store's directory, apart from [`HOUSEKEEPING_FILES`]. The disk label is
+/// not listed, because it is deleted last.
+const STORE_ENTRIES: [&str; 8] =
+    ["segments", "promises", "checkpoints", "superblock", "cert.pem", "key.pem", "lock", "segments.tmp"];
 
 /// Files that a running store may write again after its directory was emptied, until the daemon notices that. They only
 /// describe data, so they mean nothing without it.
@@ -358,6 +348,7 @@ impl DiskFolder {
         }
         let owns_folder = self.label().is_ok_and(|label| label.is_some_and(|label| label.owns_folder));
         self.remove_entries(&STORE_ENTRIES)?;
+        self.remove_entries(&HOUSEKEEPING_FILES)?;
         self.remove_entries(&[LABEL])?;
         if owns_folder {
             // Remove the disk's directory if it is empty. Ignore a failure: the directory must stay if it holds other

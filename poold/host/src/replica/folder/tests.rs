@@ -228,3 +228,14 @@ fn a_removed_disk_takes_its_folder_along_only_if_the_daemon_created_it() {
         assert_eq!(folder.path().exists(), existed);
     }
 }
+
+#[test]
+fn a_removed_disk_can_be_added_again_after_a_crash_left_temporary_files() {
+    let host = Host::started();
+    let folder = host.folder();
+    for name in ["labels", "labels.tmp", "unclaimed", "unclaimed.tmp"] {
+        fs::write(folder.path.join(name), "").unwrap();
+    }
+    folder.clear(DISK, folder.directory_id().unwrap()).unwrap();
+    folder.prepare(&owner(1), None, unknown).unwrap();
+}
