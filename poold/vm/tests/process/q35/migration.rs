@@ -285,6 +285,26 @@ async fn a_killed_qemu_is_reported_at_any_step() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "migrates a guest slowly: `cargo xtask test --long`"]
+async fn a_killed_tpm_of_the_target_is_reported_at_any_step() {
+    let mut guest = Guest::boot(&format!("{PROBE} tpm=1"), LONG).await;
+    for step in STEPS {
+        let target = guest.reach(step).await;
+        kill(target.process("swtpm"), Signal::SIGKILL).unwrap();
+        let cause = if step == Step::Proposed {
+            let stopped = target.wait_state("stopped").await;
+            guest.abort().await;
+            guest.abort_cause().await;
+            stopped.error
+        } else {
+            guest.abort_cause().await
+        };
+        assert!(cause.contains("swtpm"), "{step:?}: {cause}");
+        guest.assert_intact().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 #[ignore = "waits for timeouts of up to 60 s: `cargo xtask test --long`"]
 async fn a_hung_qemu_ends_the_migration_at_any_step() {
     let hung_target = |step| async move {

@@ -32,6 +32,8 @@ struct Server {
     links: io::Result<Vec<[OwnedFd; 2]>>,
     deadline: BootTime,
     is_stopped: bool,
+    /// Reported instead of the exits that the keeper has caused itself.
+    exit_before_kill: Option<String>,
 }
 
 /// Enters the sandbox and serves `socket` until the VM process closes it. The programs die with this process.
@@ -53,8 +55,14 @@ pub(super) fn run(socket: &OwnedFd, dir: &Path, arguments: &QemuArguments) -> an
     }
     confine::emulator::enter(dir, &programs, arguments.qemu_uid)?;
     protocol::send(socket, &Reply::Ok(()), &[])?;
-    let mut server =
-        Server { paths, children: Vec::new(), links, deadline: BootTime(u64::MAX), is_stopped: false };
+    let mut server = Server {
+        paths,
+        children: Vec::new(),
+        links,
+        deadline: BootTime(u64::MAX),
+        is_stopped: false,
+        exit_before_kill: None,
+    };
     loop {
         server.enforce_deadline()?;
         let left_ms = u16::try_from(until(boot_time(), server.deadline).as_millis()).unwrap_or(u16::MAX);
@@ -94,11 +102,8 @@ impl Server {
             Request::RunUntil { deadline_ns } => {
                 self.deadline = BootTime(deadline_ns);
                 self.enforce_deadline()?;
-                // swtpm exits when QEMU does, so look at QEMU first.
-                for (program, child) in self.children.iter_mut().rev() {
-                    if let Some(status) = child.try_wait()? {
-                        bail!("{} has exited ({status})", program.name());
-                    }
+                if let Some(exit) = self.find_exit()? {
+                    bail!(exit);
                 }
             }
             Request::CreateTpmState => {
@@ -123,7 +128,22 @@ impl Server {
         Ok(Vec::new())
     }
 
+    /// Describes the exit of a program, if one has exited.
+    fn find_exit(&mut self) -> io::Result<Option<String>> {
+        if self.exit_before_kill.is_some() {
+            return Ok(self.exit_before_kill.clone());
+        }
+        // swtpm exits when QEMU does, so look at QEMU first.
+        for (program, child) in self.children.iter_mut().rev() {
+            if let Some(status) = child.try_wait()? {
+                return Ok(Some(format!("{} has exited ({status})", program.name())));
+            }
+        }
+        Ok(None)
+    }
+
     fn kill(&mut self) -> io::Result<()> {
+        self.exit_before_kill = self.find_exit().unwrap_or_default();
         self.children.iter_mut().rev().try_for_each(|(_, child)| child.kill())
     }
 
