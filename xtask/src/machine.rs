@@ -61,6 +61,13 @@ pub fn prepare_containers() -> Result<()> {
     ["guest", "busybox"].into_iter().try_for_each(prepare_recipe)
 }
 
+/// Ensures that the chaos program has the tools that it needs with these arguments.
+pub fn prepare_chaos<'a>(mut arguments: impl Iterator<Item = &'a str>) -> Result<()> {
+    prepare_emulation()?;
+    install(&["mkfs.ext4"])?;
+    if arguments.any(|word| matches!(word, "--soak" | "--backups")) { prepare_containers() } else { Ok(()) }
+}
+
 /// Ensures that the tools for the nested lab are installed; it needs no KVM.
 pub fn prepare_lab() -> Result<()> {
     install(&[

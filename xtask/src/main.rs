@@ -165,10 +165,7 @@ fn main() -> Result<ExitCode> {
 
 /// Runs the chaos program and returns its exit code, which reports the campaign's result.
 fn chaos(arguments: &[String]) -> Result<ExitCode> {
-    machine::prepare_emulation()?;
-    if arguments.iter().any(|word| word == "--soak") {
-        machine::prepare_containers()?;
-    }
+    machine::prepare_chaos(arguments.iter().map(String::as_str))?;
     // Binaries that can disable safety rules use a separate build profile, so they are never mistaken for normal ones.
     let profile = if arguments.first().is_some_and(|word| word == "teeth") {
         build::Profile::Sabotage

@@ -308,10 +308,7 @@ static STEPS: &[Step] = &[
     release_step(
         "long-soak",
         "everything at once on five hosts, whose use of resources must level off",
-        || {
-            machine::prepare_containers()?;
-            long_chaos("--soak --minutes 25")
-        },
+        || long_chaos("--soak --minutes 25"),
     )
     .exclusive(),
 ];
@@ -334,7 +331,7 @@ fn programs() -> PathBuf {
 }
 
 fn chaos(profile: Profile, arguments: &str) -> Result<()> {
-    install(&[NETWORK_TOOLS, Q35, "mkfs.ext4"])?;
+    machine::prepare_chaos(arguments.split(' '))?;
     let mut command = Command::new(programs().join("chaos"));
     let tested = std::env::var_os(OTHER_PROGRAMS).unwrap_or_else(|| profile.directory().into());
     build::run(prebuilt(command.args(arguments.split(' ')).env(OTHER_PROGRAMS, tested)))
