@@ -26,6 +26,9 @@ const LABEL: &str = "disk";
 /// First line of the label file that identifies a store's disk; it includes the format version.
 const LABEL_VERSION: &str = "pool-disk 1";
 
+/// Upper bound on the size of a label file.
+const LABEL_BYTES_MAX: u64 = 4096;
+
 /// First line of a disk's start counter file, with the format version.
 const RECORD_VERSION: &str = "pool-disk-starts 1";
 
@@ -37,12 +40,12 @@ const LOST_AND_FOUND: &str = "lost+found";
 
 /// Names of the files and subdirectories in a store's directory, apart from [`HOUSEKEEPING_FILES`]. The disk label is
 /// not listed, because it is deleted last.
-const STORE_ENTRIES: [&str; 8] =
-    ["segments", "promises", "checkpoints", "superblock", "cert.pem", "key.pem", "lock", "segments.tmp"];
+const STORE_ENTRIES: [&str; 7] =
+    ["segments", "promises", "checkpoints", "superblock", "cert.pem", "key.pem", "lock"];
 
 /// Files that a running store may write again after its directory was emptied, until the daemon notices that. They only
 /// describe data, so they mean nothing without it.
-const HOUSEKEEPING_FILES: [&str; 4] = ["labels", "labels.tmp", "unclaimed", "unclaimed.tmp"];
+const HOUSEKEEPING_FILES: [&str; 2] = ["labels", "unclaimed"];
 
 /// The reason why a directory can't be served or used for a disk.
 #[derive(Debug, thiserror::Error)]
@@ -361,9 +364,9 @@ impl DiskFolder {
         }
     }
 
+    /// Deletes these entries and their temporary files.
     fn remove_entries(&self, names: &[&str]) -> Result<(), FolderError> {
-        for name in names {
-            let path = self.path.join(name);
+        for path in names.iter().flat_map(|name| self.paths_of(name)) {
             let removed = if path.is_dir() { fs::remove_dir_all(&path) } else { fs::remove_file(&path) };
             match removed {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(self.io(error)),
@@ -371,6 +374,12 @@ impl DiskFolder {
             }
         }
         Ok(())
+    }
+
+    /// Returns the paths of an entry's temporary file, which a crash can leave behind, and of the entry itself.
+    fn paths_of(&self, name: &str) -> [PathBuf; 2] {
+        let path = self.path.join(name);
+        [path.with_extension("tmp"), path]
     }
 
     fn io(&self, source: io::Error) -> FolderError {
@@ -398,13 +407,16 @@ impl DiskFolder {
         Ok(others.find(shares))
     }
 
-    /// Fails if the directory holds anything but regular files named in `ignored`.
+    /// Fails if the directory holds anything but a partial label, the regular files in `ignored` and their temporary
+    /// files.
     fn check_empty(&self, ignored: &[&str]) -> Result<(), FolderError> {
+        let [temporary_label, _] = self.paths_of(LABEL);
         for entry in fs::read_dir(&self.path).map_err(|source| self.io(source))? {
             let entry = entry.map_err(|source| self.io(source))?;
-            let example = entry.file_name();
-            let is_ignored = ignored.iter().any(|name| example == *name)
-                && entry.file_type().is_ok_and(|kind| kind.is_file());
+            let (path, example) = (entry.path(), entry.file_name());
+            let is_ignored = entry.file_type().is_ok_and(|kind| kind.is_file())
+                && (ignored.iter().any(|name| self.paths_of(name).contains(&path))
+                    || (path == temporary_label && is_partial_label(&path)));
             if example != LOST_AND_FOUND && !is_ignored {
                 let example = example.to_string_lossy().into_owned();
                 return Err(FolderError::NotEmpty { path: self.path.clone(), example });
@@ -448,6 +460,15 @@ impl DiskFolder {
         let written = storage::log::disk::write_beside_store(self.path(), write);
         written.map_err(|source| FolderError::Io { path, source })
     }
+}
+
+/// Returns whether a file is the result of an interrupted write of a label: its beginning, or zeros after a power cut.
+fn is_partial_label(path: &Path) -> bool {
+    fs::metadata(path).is_ok_and(|file| file.len() <= LABEL_BYTES_MAX)
+        && fs::read(path).is_ok_and(|bytes| {
+            bytes.iter().zip(LABEL_VERSION.as_bytes()).all(|(found, expected)| found == expected)
+                || bytes.iter().all(|byte| *byte == 0)
+        })
 }
 
 /// Generates a unique disk id.

@@ -233,9 +233,51 @@ fn a_removed_disk_takes_its_folder_along_only_if_the_daemon_created_it() {
 fn a_removed_disk_can_be_added_again_after_a_crash_left_temporary_files() {
     let host = Host::started();
     let folder = host.folder();
-    for name in ["labels", "labels.tmp", "unclaimed", "unclaimed.tmp"] {
+    for name in
+        "labels labels.tmp unclaimed unclaimed.tmp superblock.tmp cert.tmp key.tmp disk.tmp".split(' ')
+    {
         fs::write(folder.path.join(name), "").unwrap();
     }
     folder.clear(DISK, folder.directory_id().unwrap()).unwrap();
+    assert!(!folder.path.exists());
     folder.prepare(&owner(1), None, unknown).unwrap();
+}
+
+#[test]
+fn a_crash_while_the_first_label_is_written_does_not_block_the_disk() {
+    let label = Host::started().copy();
+    for store in [None, Some(DISK)] {
+        for written in ["", &label[..4], &label, &"\0".repeat(label.len())] {
+            let host = Host::new();
+            let folder = host.folder();
+            fs::create_dir(&folder.path).unwrap();
+            fs::write(folder.path.join("disk.tmp"), written).unwrap();
+            assert!(matches!(folder.claim(&owner(1), DISK, unknown), Err(FolderError::Empty { .. })));
+            folder.prepare(&owner(1), store, unknown).unwrap();
+            folder.claim(&owner(1), DISK, unknown).unwrap();
+            assert_eq!(fs::read_dir(&folder.path).unwrap().count(), 1, "only the label remains");
+        }
+    }
+}
+
+#[test]
+fn a_foreign_file_with_the_name_of_the_temporary_label_is_not_overwritten() {
+    let host = Host::new();
+    let folder = host.folder();
+    let path = folder.path.join("disk.tmp");
+    let assert_refused = || {
+        let refusal = folder.prepare(&owner(1), None, unknown);
+        assert!(matches!(refusal, Err(FolderError::NotEmpty { example, .. }) if example == "disk.tmp"));
+    };
+    fs::create_dir(&folder.path).unwrap();
+    for content in [b"notes".to_vec(), [&vec![0; 1 << 20][..], b"image"].concat()] {
+        fs::write(&path, &content).unwrap();
+        assert_refused();
+        assert!(fs::read(&path).unwrap() == content);
+    }
+    fs::remove_file(&path).unwrap();
+    let target = host.data.path().join("empty");
+    fs::write(&target, "").unwrap();
+    std::os::unix::fs::symlink(&target, &path).unwrap();
+    assert_refused();
 }
