@@ -8,7 +8,7 @@ use crate::failure::{Exit, Failure};
 use crate::{commands::hook, freshness, output::warning, reference, session::Session, wait};
 use proto::TaskId;
 use proto::v1::{
-    Host, HostRef, ListHostsRequest, ListHostsResponse, ListVolumesRequest, SetHostLabelsRequest,
+    Host, HostRef, ListHostsRequest, ListHostsResponse, ListVolumesRequest, SetHostLabelsRequest, Volume,
 };
 use proto::v1::{
     host_service_client::HostServiceClient, host_system_service_client::HostSystemServiceClient,
@@ -22,6 +22,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const CONFIRMATIONS: u32 = 3;
 /// Time for a drained voter to hand over its vote, and for replicas to rejoin after a migration.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(30);
+/// Time until a wait reports its cause, and the shortest time between two reports.
+const REPORT_INTERVAL: Duration = Duration::from_secs(10);
 
 #[derive(Debug, clap::Args)]
 pub struct MaintainArgs {
@@ -242,7 +244,9 @@ impl Maintenance<'_> {
         let behind = list.volumes.iter().find(|volume| {
             volume.replicas.iter().any(|it| it.host == self.host.name && it.state != "in-sync")
         });
-        Ok(behind.map(|volume| format!("its replica of volume {} is not in sync", volume.name)))
+        Ok(behind.map(|Volume { name, .. }| {
+            format!("its replica of volume {name} is not in sync; `poolctl volume explain {name}` shows why")
+        }))
     }
 
     /// Polls until there is no obstacle. Calls fail while a daemon restarts, so a failure is just another obstacle.
@@ -253,6 +257,7 @@ impl Maintenance<'_> {
         obstacle: impl AsyncFn() -> Result<Option<String>, Failure>,
     ) -> Result<(), Failure> {
         let (began, mut confirmed) = (Instant::now(), 0);
+        let (mut reported_at, mut reported) = (began, String::new());
         loop {
             freshness::forget();
             let found = obstacle().await.unwrap_or_else(|failure| Some(failure.cause));
@@ -262,7 +267,13 @@ impl Maintenance<'_> {
                 Some(cause) if began.elapsed() >= timeout => {
                     return Err(Failure::new(Exit::Blocked, reason, self.object(), cause));
                 }
-                Some(_) => confirmed = 0,
+                Some(cause) => {
+                    confirmed = 0;
+                    if cause != reported && reported_at.elapsed() >= REPORT_INTERVAL {
+                        self.report(&format!("still waiting: {cause}"));
+                        (reported_at, reported) = (Instant::now(), cause);
+                    }
+                }
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }

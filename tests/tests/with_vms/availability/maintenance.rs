@@ -77,7 +77,10 @@ fn maintenance_waits_for_a_reboot_and_spares_a_host_that_the_pool_needs() -> Res
     let _turn = in_turn();
     let pool = builder().start()?;
     let guest = Guest::start(&pool, "web", "h1")?;
-    fails_with(&pool, "host maintain h2 --run true --wait 2s", "HOST_NOT_BACK")?;
+    let output = pool.poolctl(&["host", "maintain", "h2", "--run", "true", "--wait", "25s", "-o", "json"])?;
+    assert!(output.code != 0 && output.stderr.contains("HOST_NOT_BACK"), "{output:?}");
+    let reports = output.stderr.matches("host h2: still waiting: it has not rebooted").count();
+    assert_eq!(reports, 1, "{}", output.stderr);
     pool.run("host maintain h2 --run true --no-reboot")?;
     fails_with(&pool, "host maintain h3 --run false", "COMMAND_FAILED")?;
     pool.run("host maintain --abort")?;
