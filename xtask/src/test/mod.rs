@@ -210,6 +210,13 @@ static STEPS: &[Step] = &[
     background_step("long-lab-debian", "operations on a running Debian", || lab::run_group(Group::Debian)),
     background_step("long-openapi", "Schemathesis and a generated client", long_openapi)
         .tools(&[NETWORK_TOOLS, "virtualenv curl jq"]),
+    Step::new("long-file-systems", "the boot loader on corrupted file systems", long_file_systems)
+        .tools(&[DISK_TOOLS])
+        .background()
+        .long(),
+    Step::new("long-simulations", "the simulated pool without each safety rule", long_simulations)
+        .background()
+        .long(),
     Step::new("long-tests", "the crates' tests that are marked as long", long_tests)
         .needs(TESTS)
         .tools(&["virtualenv minio"])
@@ -297,14 +304,6 @@ static STEPS: &[Step] = &[
     release_step("long-chaos-q35", "a campaign with VMs of both machines", || {
         long_chaos("--q35-vms 1 --minutes 10")
     }),
-    // The soak test leaves about one CPU unused.
-    Step::new("long-file-systems", "the boot loader on corrupted file systems", long_file_systems)
-        .tools(&[DISK_TOOLS])
-        .lane(Lane::Idle)
-        .long(),
-    Step::new("long-simulations", "the simulated pool without each safety rule", long_simulations)
-        .lane(Lane::Idle)
-        .long(),
     release_step(
         "long-soak",
         "everything at once on five hosts, whose use of resources must level off",

@@ -340,17 +340,6 @@ mod tests {
     }
 
     #[test]
-    fn an_exclusive_step_runs_beside_the_idle_lane() {
-        static STEPS: [Step; 2] = [
-            script("a", "until [ -e b ]; do sleep 0.01; done; chrt -p $$ | grep IDLE")
-                .lane(Lane::Idle)
-                .long(),
-            script("b", "touch b; ! printenv POOL_TESTS_POOLS").long().exclusive(),
-        ];
-        assert_eq!(results(&STEPS), "a b");
-    }
-
-    #[test]
     fn the_number_of_pools_is_limited_only_beside_a_long_step() {
         static STEPS: [Step; 3] = [
             script("a", "until [ -e b ]; do sleep 0.01; done").background().long(),

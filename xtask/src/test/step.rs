@@ -21,8 +21,6 @@ pub enum Lane {
     Background,
     /// A second background lane, for chaos campaigns. Each uses about half a CPU.
     Campaigns,
-    /// Long steps without a real-time deadline. They have idle priority, so an exclusive step does not wait for them.
-    Idle,
 }
 
 /// One step of the repository's `cargo xtask` test run.
@@ -41,7 +39,7 @@ pub struct Step {
     /// Whether a run with this step is refused without root.
     pub needs_root: bool,
     pub lane: Lane,
-    /// Whether this test step starts only after all background steps outside [`Lane::Idle`] have ended.
+    /// Whether this test step starts only after all background steps have ended.
     pub is_exclusive: bool,
     /// Whether the test step is skipped on a machine without KVM.
     pub needs_kvm: bool,
@@ -106,14 +104,12 @@ impl Step {
 
     /// Returns whether this step gets only the CPU time that other steps leave.
     pub fn is_idle(&self) -> bool {
-        self.lane == Lane::Idle || (self.is_background() && self.tier != Tier::Long)
+        self.is_background() && self.tier != Tier::Long
     }
 
     /// Returns whether this step may start only after the step `earlier` has ended.
     pub fn waits_for(&self, earlier: &Self) -> bool {
-        (self.is_exclusive && earlier.lane != Lane::Idle)
-            || self.lane == earlier.lane
-            || self.needs.contains(&earlier.name)
+        self.is_exclusive || self.lane == earlier.lane || self.needs.contains(&earlier.name)
     }
 
     /// Returns whether this test step is one of `steps`, comparing by name.
