@@ -42,8 +42,8 @@ pub enum DiskCommand {
     },
     /// Add a disk to a running host
     ///
-    /// Format and mount the disk first. New replicas go to the disk with the lowest usage in percent and, among similar
-    /// disks, to the one with the fewest replicas. Existing replicas are not moved.
+    /// Format and mount the disk first. New replicas prefer the emptiest disks. Unless `disk-balance` is off, the pool
+    /// also moves replicas there from fuller disks.
     Add {
         /// Full name or ID of the host, or host and directory as in `disk list`, such as h1:/mnt/ssd2
         #[arg(value_parser = reference::name)]

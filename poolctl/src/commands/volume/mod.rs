@@ -109,7 +109,7 @@ pub enum VolumeCommand {
         /// Copy all data instead of sharing unchanged blocks
         #[arg(long)]
         full: bool,
-        /// Number of replicas of a full clone [default: 3, or the number of hosts if there are fewer]
+        /// Number of replicas of a full clone [default: the pool's replicas-default]
         #[arg(long, requires = "full", value_parser = reference::whole(1, u32::MAX))]
         replicas: Option<u32>,
         /// Print the task and return without waiting

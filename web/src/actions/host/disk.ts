@@ -22,7 +22,7 @@ const adding = (allowVolatile: boolean): Prompt<Host> => ({
   title: host => `Add a disk to ${host.name}`,
   label: "Mount point",
   effect:
-    "Format and mount the disk on the host first. New replicas go to the disk with the lowest usage in percent; existing replicas are not moved.",
+    "Format and mount the disk on the host first. New replicas prefer the emptiest disks. Unless disk balancing is off, the pool also moves replicas there from fuller disks.",
   first: () => "",
   fieldError: path => (path.startsWith("/") ? "" : "Enter an absolute path, such as /mnt/ssd2"),
   run: async (host, path, meta) => {
