@@ -55,8 +55,8 @@ const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(2);
 /// Timeout for the reply to a keep-alive ping.
 const KEEP_ALIVE_LIMIT: Duration = Duration::from_secs(3);
 
-/// The same timeout during an upload, whose pings wait behind its data.
-const UPLOAD_KEEP_ALIVE_LIMIT: Duration = Duration::from_secs(60);
+/// The same timeout during an upload or download, whose data delays pings or their replies.
+const TRANSFER_KEEP_ALIVE_LIMIT: Duration = Duration::from_secs(60);
 
 /// Opens connections with the operator's certificate or access token.
 pub struct Connector {
@@ -104,9 +104,9 @@ impl Connector {
             .keep_alive_timeout(KEEP_ALIVE_LIMIT))
     }
 
-    /// Returns a channel for an upload, which connects at its first use.
-    pub fn for_upload(&self, address: SocketAddr) -> Option<Channel> {
-        let endpoint = self.endpoint(address).ok()?.keep_alive_timeout(UPLOAD_KEEP_ALIVE_LIMIT);
+    /// Returns a channel for an upload or download, which connects at its first use.
+    pub fn for_transfer(&self, address: SocketAddr) -> Option<Channel> {
+        let endpoint = self.endpoint(address).ok()?.keep_alive_timeout(TRANSFER_KEEP_ALIVE_LIMIT);
         Some(InterceptedService::new(endpoint.connect_lazy(), self.bearer.clone()))
     }
 

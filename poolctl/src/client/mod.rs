@@ -64,13 +64,20 @@ const RETRY_PAUSE: Duration = Duration::from_millis(150);
 const LEARN_LIMIT: Duration = Duration::from_millis(500);
 
 /// Calls a method of a service, failing over between hosts: `call!(client, VmServiceClient, show, request)`.
+/// `transfer within LIMIT` makes the call with [`Client::transfer`].
 macro_rules! call {
     ($client:expr, $service:ident, $method:ident, $request:expr) => {
         call!($client, $service, $method, $request, within $crate::client::ATTEMPT_LIMIT)
     };
-    ($client:expr, $service:ident, $method:ident, $request:expr, within $limit:expr) => {{
+    ($client:expr, $service:ident, $method:ident, $request:expr, within $limit:expr) => {
+        call!(@call_within $client, $service, $method, $request, $limit)
+    };
+    ($client:expr, $service:ident, $method:ident, $request:expr, transfer within $limit:expr) => {
+        call!(@transfer $client, $service, $method, $request, $limit)
+    };
+    (@$call:ident $client:expr, $service:ident, $method:ident, $request:expr, $limit:expr) => {{
         let request = $request;
-        $client.call_within($limit, move |channel| {
+        $client.$call($limit, move |channel| {
             let request = request.clone();
             async move { $service::new(channel).$method(request).await }
         })
@@ -201,12 +208,12 @@ impl Client {
     ///
     /// # Errors
     /// Same as [`Client::call`].
-    pub async fn upload<T: 'static, F, Fut>(&self, limit: Duration, operation: F) -> Result<T, Failure>
+    pub async fn transfer<T: 'static, F, Fut>(&self, limit: Duration, operation: F) -> Result<T, Failure>
     where
         F: Fn(Channel) -> Fut,
         Fut: Future<Output = Result<Response<T>, Status>>,
     {
-        let separate = || self.connector.for_upload(self.state().connection.as_ref()?.0);
+        let separate = || self.connector.for_transfer(self.state().connection.as_ref()?.0);
         self.call_within(limit, |shared| operation(separate().unwrap_or(shared))).await
     }
 

@@ -25,6 +25,9 @@ const KEEPALIVE_PROBES: u32 = 3;
 /// Limit for the unsent data in a socket. On a slow link, an HTTP/2 ping would time out behind a full send buffer.
 const UNSENT_BYTES_MAX: u32 = 64 << 10;
 
+/// Time for which an HTTP/2 peer may acknowledge nothing. Unlike a ping's timeout, it does not expire on a slow link.
+const UNACKNOWLEDGED_TIMEOUT: Duration = Duration::from_secs(20);
+
 /// Delay after a failed accept, e.g. for lack of file descriptors. An immediate retry would only burn CPU time that is
 /// needed to close some.
 const ACCEPT_RETRY: Duration = Duration::from_millis(50);
@@ -112,6 +115,12 @@ impl TrackedStream {
     /// Returns the socket, for use before the TLS handshake.
     pub fn socket(&mut self) -> &mut TcpStream {
         &mut self.stream
+    }
+
+    /// Makes the kernel close the connection when the peer stops acknowledging data. This also ends a connection whose
+    /// receive window stays closed, so it does not suit HTTP/1, where a client pauses a download that way.
+    pub fn expect_acknowledgements(&self) -> io::Result<()> {
+        socket2::SockRef::from(&self.stream).set_tcp_user_timeout(Some(UNACKNOWLEDGED_TIMEOUT))
     }
 
     /// Closes the connection unless a request arrives within `time`.

@@ -53,9 +53,9 @@ use tonic::transport::server::{TcpConnectInfo, TlsConnectInfo};
 use tonic_web::GrpcWebLayer;
 use tower::util::MapRequestLayer;
 
-/// HTTP/2 keepalive interval and timeout, after which a silent peer counts as gone.
+/// HTTP/2 keepalive interval and timeout. The timeout is long because a ping waits behind the data of a download.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
-const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(5);
+const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Maximum size of an HTTP/2 frame from a client. Larger frames make uploads cheaper, but each connection may buffer one.
 const FRAME_BYTES_MAX: u32 = 64 << 10;

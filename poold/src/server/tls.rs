@@ -37,8 +37,10 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// connect long before they call.
 const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
+const HTTP2: &[u8] = b"h2";
+
 /// The ALPN protocols, in order of preference.
-const PROTOCOLS: [&[u8]; 2] = [b"h2", b"http/1.1"];
+const PROTOCOLS: [&[u8]; 2] = [HTTP2, b"http/1.1"];
 
 /// Capacity of the queue that passes connections to the server after their TLS handshake. The server drains it at once.
 const READY_MAX: usize = 64;
@@ -212,7 +214,12 @@ impl HandshakeTask {
             }
             let hello = LazyConfigAcceptor::new(Acceptor::default(), connection).await?;
             let config = for_browsers.filter(|_| is_browser(&hello.client_hello())).unwrap_or(config);
-            hello.into_stream(config).await
+            let secured = hello.into_stream(config).await?;
+            let (connection, session) = secured.get_ref();
+            if session.alpn_protocol() == Some(HTTP2) {
+                connection.expect_acknowledgements()?;
+            }
+            Ok(secured)
         };
         tokio::spawn(async move {
             match tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake).await {

@@ -2,7 +2,7 @@
 
 use crate::{
     cells::{timestamp, words},
-    client::{call, new_meta},
+    client::{ATTEMPT_LIMIT, call, new_meta},
     commands::admin::upgrade::require_level,
     failure::{Exit, Failure},
     output::{Object, hint, warning},
@@ -257,7 +257,9 @@ async fn backup(file: &Path, session: &mut Session) -> Result<(), Failure> {
     let object = file.display().to_string();
     // `Sink` ensures that no partial backup file remains if a later step fails.
     let mut out = Sink::create(file)?;
-    let mut stream = call!(session.client, PoolServiceClient, backup, BackupRequest {}).await?;
+    let mut stream =
+        call!(session.client, PoolServiceClient, backup, BackupRequest {}, transfer within ATTEMPT_LIMIT)
+            .await?;
     let mut count = 0;
     loop {
         match stream.message().await {

@@ -61,11 +61,9 @@ pub async fn run(command: FirmwareCommand, session: &mut Session) -> Result<(), 
             require_level(session, Feature::Q35, "poolctl firmware import").await?;
             let (name, host) = (name.unwrap_or_default(), host.unwrap_or_default());
             let request = ImportFirmwareRequest { meta: new_meta(), name, host, variables };
-            let send = |channel| {
-                let request = request.clone();
-                async move { ImageServiceClient::new(channel).import_firmware(request).await }
-            };
-            let imported = session.client.upload(IMPORT_LIMIT, send).await?;
+            let imported =
+                call!(session.client, ImageServiceClient, import_firmware, request, transfer within IMPORT_LIMIT)
+                    .await?;
             for text in &imported.warnings {
                 warning(&format!("warning: {text}"));
             }

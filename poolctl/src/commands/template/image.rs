@@ -137,7 +137,7 @@ async fn import(client: &Client, name: &str, path: &Path) -> Result<Image, Failu
     let upload = Arc::new(Upload::new(metadata.len()));
     let trouble = ReadErrorSlot::default();
     let limit = IMPORT_LIMIT + Duration::from_secs(metadata.len() / IMPORT_BYTES_PER_S_MIN);
-    let opened = client.upload(limit, |channel| {
+    let opened = client.transfer(limit, |channel| {
         // Create a new chunk stream for each attempt, so that a retry uploads the file from the start.
         let chunks = chunks(header.clone(), file.try_clone(), (Arc::clone(&upload), Arc::clone(&trouble)));
         async move { ImageServiceClient::new(channel).import(chunks).await }

@@ -141,7 +141,7 @@ where
     // Don't retry the upload on a new connection: the pool discards a partial upload when its connection closes, and
     // the stream can be read only once.
     let stream = Arc::new(Mutex::new(Some(ReceiverStream::new(queue))));
-    let imported = session.client.upload(IMPORT_LIMIT, |channel| {
+    let imported = session.client.transfer(IMPORT_LIMIT, |channel| {
         let stream = stream.lock().unwrap_or_else(PoisonError::into_inner).take();
         let sent = stream.map(|stream| send(channel, stream));
         async move { sent.ok_or_else(connection_lost)?.await }
@@ -254,10 +254,8 @@ pub async fn download<T: Send + 'static>(
     request: ExportVolumeRequest,
     write: impl FnOnce(u64, Pieces) -> Result<T, ImageError> + Send + 'static,
 ) -> Result<Download<T>, Failure> {
-    let opened = session.client.call_within(OPEN_LIMIT, |channel| {
-        let request = request.clone();
-        async move { VolumeServiceClient::new(channel).export(request).await }
-    });
+    let opened =
+        call!(session.client, VolumeServiceClient, export, request.clone(), transfer within OPEN_LIMIT);
     let mut parts = opened.await?;
     let first = parts.message().await?.and_then(|part| part.part);
     let Some(export_volume_part::Part::Header(header)) = first else {

@@ -10,9 +10,10 @@ use std::io::Read as _;
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
+use std::time::Duration;
 use tests::nbd::tool;
 use tests::wait::{PATIENCE, wait_for, wait_until};
-use tests::{Pool, in_turn, pool::Timing};
+use tests::{Pool, Running, in_turn, pool::Timing};
 
 /// Creates a raw image of 48 MiB plus 512 bytes: random data, a hole, and random data up to the unaligned end.
 fn raw_image(dir: &Path) -> Result<PathBuf> {
@@ -28,7 +29,7 @@ fn raw_image(dir: &Path) -> Result<PathBuf> {
 /// Creates a raw image of random data without holes.
 fn noise(dir: &Path, size: u64) -> Result<PathBuf> {
     let path = dir.join("noise.raw");
-    let mut part = vec![0; 4 << 20];
+    let mut part = vec![0; usize::try_from(size.min(4 << 20))?];
     fs::File::open("/dev/urandom")?.read_exact(&mut part)?;
     fs::write(&path, part.repeat(usize::try_from(size)? / part.len()))?;
     Ok(path)
@@ -270,4 +271,36 @@ fn imports_and_exports_complete_on_a_slow_link() -> Result<()> {
     assert!(fs::read(&source)? == fs::read(copy)?);
     assert_eq!(pool.json(&["image", "import", "file", &text(&source)])?["size_bytes"], 4 << 20);
     Ok(())
+}
+
+/// At this rate, the data in the host's buffers delays every keep-alive ping by about ten seconds.
+#[test]
+#[ignore = "waits for a slow link: `cargo xtask test --long`"]
+fn an_export_completes_although_its_data_delays_pings() -> Result<()> {
+    let _turn = tests::turn::mostly_idle();
+    let pool = Pool::builder().hosts(1).network(tests::Network::Namespaces).start()?;
+    let (source, copy) = (noise(pool.dir(), 1 << 20)?, pool.dir().join("copy.raw"));
+    pool.json(&["volume", "import", "disk", &text(&source)])?;
+    pool.limit_link(0, Some(256))?;
+    pool.json(&["volume", "export", "disk", &text(&copy)])?;
+    assert!(fs::read(&source)? == fs::read(copy)?);
+    Ok(())
+}
+
+#[test]
+#[ignore = "waits for a TCP timeout: `cargo xtask test --long`"]
+fn an_import_is_aborted_when_its_client_vanishes() -> Result<()> {
+    // Between the TCP timeout, after 25 s, and the timeout of a ping, after 65 s.
+    const LIMIT: Duration = Duration::from_secs(55);
+    let _turn = tests::turn::mostly_idle();
+    let pool = Pool::builder().hosts(1).network(tests::Network::Namespaces).start()?;
+    let source = noise(pool.dir(), 16 << 20)?;
+    pool.limit_link(0, Some(700))?;
+    let _client = Running(pool.poolctl_command(&["volume", "import", "disk", &text(&source)]).spawn()?);
+    let is_importing = || !pool.host(0).volume_processes().is_empty();
+    wait_for(PATIENCE, "the import has begun", || Ok(is_importing()))?;
+    pool.unplug(0, "cable")?;
+    wait_for(LIMIT, "the host has aborted the import", || Ok(!is_importing()))?;
+    pool.lift_filter("cable")?;
+    wait_for(PATIENCE, "the partial volume is deleted", || Ok(pool.items(&["volume", "list"])?.is_empty()))
 }

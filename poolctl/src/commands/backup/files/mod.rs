@@ -100,7 +100,8 @@ async fn next(stream: &mut Streaming<BackupFilesPart>) -> Result<Option<BackupFi
 
 async fn list(request: BackupFilesRequest, session: &mut Session) -> Result<(), Failure> {
     let (backup, path) = (request.backup.clone(), request.path.clone());
-    let mut stream = call!(session.client, BackupServiceClient, files, request, within TARGET_LIMIT).await?;
+    let mut stream =
+        call!(session.client, BackupServiceClient, files, request, transfer within TARGET_LIMIT).await?;
     let mut files = Vec::new();
     while let Some(part) = next(&mut stream).await? {
         files.extend(part.file);
@@ -142,7 +143,8 @@ fn destination(path: &str, to: PathBuf) -> Result<PathBuf, Failure> {
 
 async fn get(request: BackupFilesRequest, root: PathBuf, session: &mut Session) -> Result<(), Failure> {
     let spinner = Spinner::new(format!("restoring {}", printable(&request.path)));
-    let mut stream = call!(session.client, BackupServiceClient, files, request, within TARGET_LIMIT).await?;
+    let mut stream =
+        call!(session.client, BackupServiceClient, files, request, transfer within TARGET_LIMIT).await?;
     // Write on another thread, so that a slow disk delays neither keep-alive pings nor signals.
     let (sender, mut parts) = mpsc::channel(QUEUE_MAX);
     let mut tree = Tree::new(root.clone());

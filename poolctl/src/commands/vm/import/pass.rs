@@ -56,7 +56,7 @@ impl Pass {
                     .map(|responses| (requests, responses)))
             }
         };
-        let (requests, mut responses) = session.client.upload(crate::client::ATTEMPT_LIMIT, call).await?;
+        let (requests, mut responses) = session.client.transfer(crate::client::ATTEMPT_LIMIT, call).await?;
         receive(&mut responses).await?;
         Ok(Self {
             requests,
