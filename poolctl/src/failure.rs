@@ -144,6 +144,11 @@ impl From<Status> for Failure {
                 "upgrade poold on all hosts; `poolctl upgrade status` shows which ones are behind",
             );
         }
+        // Only a status that the local transport created has a source.
+        if std::error::Error::source(&status).is_some() {
+            let cause = format!("the connection to the host was lost ({})", failure.cause);
+            return Self { cause, ..failure }.with_remedy("`poolctl host list` shows whether the host is up");
+        }
         failure
     }
 }

@@ -304,3 +304,20 @@ fn an_import_is_aborted_when_its_client_vanishes() -> Result<()> {
     pool.lift_filter("cable")?;
     wait_for(PATIENCE, "the partial volume is deleted", || Ok(pool.items(&["volume", "list"])?.is_empty()))
 }
+
+#[test]
+fn an_export_reports_the_loss_of_its_host() -> Result<()> {
+    let _turn = in_turn();
+    let pool = Pool::builder().hosts(1).start()?;
+    pool.json(&["volume", "import", "disk", &text(&noise(pool.dir(), 32 << 20)?)])?;
+    let mut export = pool.poolctl_command(&["volume", "export", "disk", "-"]);
+    let mut client = export.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
+    client.stdout.as_mut().context("no output")?.read_exact(&mut [0])?;
+    pool.host(0).kill9_daemon()?;
+    let output = client.wait_with_output()?;
+    let message = String::from_utf8_lossy(&output.stderr);
+    assert_eq!(output.status.code(), Some(1), "{message}");
+    assert!(message.contains("the connection to the host was lost"), "{message}");
+    assert!(message.contains("poolctl host list"), "{message}");
+    Ok(())
+}
