@@ -11,6 +11,9 @@ use tonic::body::Body;
 use tonic::codegen::http::{Request, Response, StatusCode};
 use tonic::codegen::{Bytes, Service as _};
 
+/// Largest request body on the shared connection, whose short ping timeout would expire behind more on a slow link.
+const SHARED_BODY_BYTES_MAX: usize = 64 << 10;
+
 /// Returns whether a response is unavailable or stale, so that another host should be tried.
 fn is_unserved<B>(answer: &Response<B>) -> bool {
     let status = answer.headers().get("grpc-status").map(|status| Code::from_bytes(status.as_bytes()));
@@ -50,6 +53,11 @@ impl Client {
 
     async fn try_forward(&self, request: &Request<Bytes>) -> Result<(SocketAddr, Response<Body>), Attempt> {
         let (address, mut channel) = self.connection().await?;
+        if request.body().len() > SHARED_BODY_BYTES_MAX {
+            let mut state = self.state();
+            state.chunks = state.chunks.take().or_else(|| self.connector.for_transfer(address));
+            channel = state.chunks.clone().unwrap_or(channel);
+        }
         let mut copy = Request::new(Body::new(http_body_util::Full::new(request.body().clone())));
         *copy.method_mut() = request.method().clone();
         *copy.uri_mut() = request.uri().clone();

@@ -112,6 +112,8 @@ struct State {
     /// Host addresses, in the order in which to try them.
     addresses: Vec<SocketAddr>,
     connection: Option<(SocketAddr, Channel)>,
+    /// A second connection to the same host, for the chunks of uploads.
+    chunks: Option<Channel>,
     learner: Option<JoinHandle<Vec<SocketAddr>>>,
 }
 
@@ -174,7 +176,7 @@ impl Client {
             connector: Connector::new(&config)?,
             hosts_file,
             timeout: timeout.map(|limit| (Instant::now(), limit)),
-            state: Mutex::new(State { addresses, connection: None, learner: None }),
+            state: Mutex::new(State { addresses, connection: None, chunks: None, learner: None }),
         })
     }
 
@@ -372,6 +374,7 @@ impl Client {
         let (address, channel) = self.connector.connect_any(&addresses).await?;
         let mut state = self.state();
         state.connection = Some((address, channel.clone()));
+        state.chunks = None;
         state.learner = Some(tokio::spawn(learn(channel.clone())));
         Ok((address, channel))
     }

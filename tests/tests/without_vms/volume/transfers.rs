@@ -321,3 +321,16 @@ fn an_export_reports_the_loss_of_its_host() -> Result<()> {
     assert!(message.contains("poolctl host list"), "{message}");
     Ok(())
 }
+
+#[test]
+#[ignore = "waits for a slow link: `cargo xtask test --long`"]
+fn a_chunked_upload_completes_on_a_slow_link() -> Result<()> {
+    let _turn = tests::turn::mostly_idle();
+    let pool = Pool::builder().hosts(1).network(tests::Network::Namespaces).start()?;
+    let archive = noise(pool.dir(), 1 << 20)?;
+    pool.limit_link(0, Some(256))?;
+    // The host examines the archive only after it has received all of it.
+    let refusal = pool.poolctl(&["container", "import", &text(&archive), "-o", "json"])?.stderr;
+    assert!(refusal.contains("IMAGE_UNREADABLE"), "{refusal}");
+    Ok(())
+}
