@@ -33,7 +33,7 @@ fn help_texts_give_the_limits_and_defaults_of_the_pool() {
         ("vm set", format!("for {STOP_TIMEOUT_S_DEFAULT} seconds")),
         ("vm set", format!("at most {MEMORY_GROWTH_MAX} times")),
         ("vm migrate", format!("1 to {MIGRATION_CONNECTIONS_MAX} ")),
-        ("volume clone", format!("[default: {REPLICAS_DEFAULT},")),
+        ("volume clone", "[default: the pool's replicas-default]".to_owned()),
         ("group create", format!("at most {}m [default: {GROUP_DELAY_S_DEFAULT}s]", delay.max / 60)),
         ("group set", format!("at most {}m", delay.max / 60)),
         ("template import", format!("[default: {TEMPLATE_VCPUS_DEFAULT},")),
