@@ -14,8 +14,10 @@ pub struct VolumeFaults {
 }
 
 /// Blocks that reads, scrubs and resyncs of this owner have found unreadable on every in-sync replica.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Default)]
 pub struct UnreadableBlocks {
+    /// Number of changes to the list of these blocks. It tells apart two lists with the same summary.
+    pub revision: u64,
     /// Number of unreadable blocks in the live volume.
     pub count: u64,
     /// Number of unreadable blocks in snapshots, counted once per snapshot in which they were found.

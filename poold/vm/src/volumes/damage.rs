@@ -93,8 +93,7 @@ fn ranges<'a>(blocks: impl IntoIterator<Item = &'a u64>) -> Vec<BlockRange> {
 pub fn faults(volume: &VolumeHandle) -> v1::VolumeFaults {
     let VolumeFaults { unreadable, stalled } = volume.faults();
     let mut hasher = DefaultHasher::new();
-    (unreadable.count, unreadable.in_snapshots, unreadable.is_partial, &unreadable.offsets).hash(&mut hasher);
-    let knows_damage = unreadable.count + unreadable.in_snapshots > 0;
+    unreadable.hash(&mut hasher);
     let message = |stalled: &StalledResync| {
         let obstacle = match stalled.obstacle {
             ResyncObstacle::Unreachable => "unreachable",
@@ -109,7 +108,9 @@ pub fn faults(volume: &VolumeHandle) -> v1::VolumeFaults {
         v1::StalledResync { store_id: stalled.store.0, obstacle: obstacle.to_owned() }
     };
     v1::VolumeFaults {
-        damage_digest: if knows_damage { hasher.finish() | 1 } else { 0 },
+        // The digest must not return to an earlier value, not even to 0. A check is stamped with the digest from before
+        // its reads, so its findings would appear current after the blocks have been overwritten.
+        damage_digest: if unreadable.revision > 0 { hasher.finish() | 1 } else { 0 },
         lacks_space: volume.status().lacks_space,
         stalled: stalled.iter().map(message).collect(),
     }

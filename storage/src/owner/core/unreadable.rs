@@ -20,12 +20,13 @@ const OFFSETS_MAX: usize = 8;
 pub struct Unreadable {
     blocks: BTreeSet<(View, u64)>,
     is_partial: bool,
+    revision: u64,
 }
 
 impl Unreadable {
     fn note(&mut self, view: View, block: BlockIndex) {
         if self.blocks.len() < REMEMBERED_MAX {
-            self.blocks.insert((view, block.0));
+            self.revision += u64::from(self.blocks.insert((view, block.0)));
         } else {
             self.is_partial |= !self.blocks.contains(&(view, block.0));
         }
@@ -38,7 +39,7 @@ impl Unreadable {
 
     fn forget_range(&mut self, view: View, first: u64, end: u64) {
         if !self.blocks.is_empty() {
-            self.blocks.extract_if((view, first)..(view, end), |_| true).for_each(drop);
+            self.revision += self.blocks.extract_if((view, first)..(view, end), |_| true).count() as u64;
             self.is_partial &= !self.blocks.is_empty();
         }
     }
@@ -62,6 +63,7 @@ impl Unreadable {
         let count = live.clone().count();
         let offsets = live.take(OFFSETS_MAX).map(|(_, block)| block.saturating_mul(BLOCK_BYTES as u64));
         UnreadableBlocks {
+            revision: self.revision,
             count: count as u64,
             in_snapshots: (self.blocks.len() - count) as u64,
             is_partial: self.is_partial,
@@ -103,5 +105,28 @@ mod tests {
         assert_eq!((summary.count, summary.in_snapshots), (REMEMBERED_MAX as u64 - 4, 1));
         assert_eq!(summary.offsets, [0, 4, 5, 6, 7, 8, 9, 10].map(|block| block * BLOCK_BYTES as u64));
         assert!(summary.is_partial);
+    }
+
+    #[test]
+    fn the_summary_changes_with_the_list_and_never_repeats() {
+        let mut list = Unreadable::default();
+        let mut seen = vec![list.summary()];
+        // Blocks are found and overwritten in turn, both among the listed offsets and after them.
+        for block in (0..2 * OFFSETS_MAX as u64).map(BlockIndex) {
+            for is_unreadable in [true, false, true] {
+                let mut change = || {
+                    if is_unreadable {
+                        list.note(View::Live, block);
+                    } else {
+                        list.forget(View::Live, block, 1);
+                    }
+                    list.summary()
+                };
+                let summary = change();
+                assert!(!seen.contains(&summary), "{summary:?}");
+                assert_eq!(change(), summary, "a repeated check must not cause another one");
+                seen.push(summary);
+            }
+        }
     }
 }

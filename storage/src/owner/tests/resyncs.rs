@@ -32,8 +32,9 @@ async fn wait_stalled(volume: &VolumeHandle, obstacle: ResyncObstacle) {
 
 async fn wait_unreadable(volume: &VolumeHandle, offsets: &[u64], in_snapshots: u64) {
     let (count, offsets) = (offsets.len() as u64, offsets.to_vec());
-    let expected = UnreadableBlocks { count, in_snapshots, is_partial: false, offsets };
-    until(PATIENCE, "the list", || async { (volume.faults().unreadable == expected).then_some(()) }).await;
+    let expected = UnreadableBlocks { revision: 0, count, in_snapshots, is_partial: false, offsets };
+    let listed = || UnreadableBlocks { revision: 0, ..volume.faults().unreadable };
+    until(PATIENCE, "the list", || async { (listed() == expected).then_some(()) }).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

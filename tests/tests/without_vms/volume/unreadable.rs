@@ -89,6 +89,25 @@ fn damage_is_reported_until_it_is_overwritten_and_exports_skip_only_the_damaged_
 }
 
 #[test]
+fn damage_ends_when_it_is_discarded_right_after_a_new_owner_has_found_it() -> Result<()> {
+    let _turn = in_turn();
+    let pool = Pool::builder().hosts(1).timing(Timing::Fast).start()?;
+    damaged_volume(&pool)?;
+    pool.json(&["snapshot", "delete", "data@gold"])?;
+    pool.poolctl(&["volume", "scrub", "data"])?.expect_code(1)?;
+    assert_eq!(damage(&pool, "data")?["blocks"], 2);
+    let failed_reads =
+        || anyhow::Ok(fs::read_to_string(pool.host(0).log_path())?.matches("can't be read").count());
+    wait_for(PATIENCE, "the volume to close", || Ok(pool.json(&["volume", "show", "data"])?["owner"] == ""))?;
+    let before = failed_reads()?;
+    let uri = pool.serve_nbd("data", "h1")?;
+    // The discard must come before the daemon next looks at the owner's list of unreadable blocks.
+    wait_for(PATIENCE, "the new owner's check", || Ok(failed_reads()? >= before + 2))?;
+    qemu_io(&uri, &[&format!("discard {} {}", DAMAGED.start, DAMAGED.len())])?;
+    wait_for(PATIENCE, "the end of the damage", || Ok(damage(&pool, "data")?.is_null()))
+}
+
+#[test]
 #[ignore = "a new leader raises alerts only after seconds: `cargo xtask test --long`"]
 fn a_failed_scrub_raises_an_alert_that_outlasts_a_restart_and_ends_with_the_damage() -> Result<()> {
     let _turn = in_turn();
