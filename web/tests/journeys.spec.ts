@@ -126,7 +126,7 @@ test("a volume is resized, cloned from a snapshot, and attached to a VM", async 
   await page.getByRole("list", { name: "Clones" }).getByRole("link", { name: "wiki-before" }).waitFor();
 
   await page.getByRole("link", { name: /^VMs/ }).click();
-  await page.getByRole("searchbox").fill("kiosk");
+  await page.getByRole("searchbox", { name: "Search VMs" }).fill("kiosk");
   await page.getByRole("link", { name: "kiosk", exact: true }).click();
   await page
     .getByRole("navigation", { name: "Sections of kiosk" })
@@ -199,7 +199,7 @@ test("a disk is hot-plugged, and force-unplugged while the guest still uses it",
   await dialog.getByRole("button", { name: "Create" }).click();
   await page.waitForURL(/\/volumes\/more$/);
   await page.getByRole("link", { name: /^VMs/ }).click();
-  await page.getByRole("searchbox").fill("wiki");
+  await page.getByRole("searchbox", { name: "Search VMs" }).fill("wiki");
   await page.getByRole("link", { name: "wiki", exact: true }).click();
   const parts = page.getByRole("navigation", { name: "Sections of wiki" });
   await page.getByText("Debian GNU/Linux 12").waitFor();
@@ -236,7 +236,7 @@ test("the VMs of a group stop and start in order", async context => {
   await dialog.getByText("lab-2 and lab-1").waitFor();
   await dialog.getByRole("button", { name: "Stop" }).click();
   await page.getByRole("link", { name: /^VMs/ }).click();
-  await page.getByRole("searchbox").fill("lab-");
+  await page.getByRole("searchbox", { name: "Search VMs" }).fill("lab-");
   const off = page.locator("tbody tr").filter({ hasText: "stopped" });
   await expect.poll(() => off.count(), { timeout: 15_000 }).toBe(2);
   await page.getByRole("link", { name: "Settings" }).click();
