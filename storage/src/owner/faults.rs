@@ -16,7 +16,8 @@ pub struct VolumeFaults {
 /// Blocks that reads, scrubs and resyncs of this owner have found unreadable on every in-sync replica.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Default)]
 pub struct UnreadableBlocks {
-    /// Number of changes to the list of these blocks. It tells apart two lists with the same summary.
+    /// Rises whenever the list of these blocks changes or must be checked again. It tells apart two lists with the same
+    /// summary.
     pub revision: u64,
     /// Number of unreadable blocks in the live volume.
     pub count: u64,

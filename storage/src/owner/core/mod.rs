@@ -221,6 +221,7 @@ impl Owner {
         self.change_isr();
         self.advance_proposal();
         self.advance_reads();
+        self.advance_unreadable();
         self.advance_queries();
     }
 

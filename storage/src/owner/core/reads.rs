@@ -134,9 +134,7 @@ impl Owner {
             if let (block, 0 | 1) = read.next_part() {
                 let view = read.view;
                 self.reads.remove(&id);
-                if self.view().is_some_and(|view| view.isr.len() == readable.len()) {
-                    self.note_unreadable(view, block);
-                }
+                self.note_failed_read(view, block);
                 return self.reply(id, Reply::Read(Err(VolumeError::Damaged { block: block.0 })));
             }
             read.gathered = Some(BytesMut::new());

@@ -21,6 +21,8 @@ pub struct Unreadable {
     blocks: BTreeSet<(View, u64)>,
     is_partial: bool,
     revision: u64,
+    /// Whether a read has failed while an in-sync member was unreachable, so that its block is not listed.
+    has_unconfirmed: bool,
 }
 
 impl Unreadable {
@@ -78,6 +80,28 @@ impl Owner {
     pub fn unreadable_blocks(&self) -> Vec<BlockIndex> {
         let blocks: BTreeSet<u64> = self.unreadable.blocks.iter().map(|(_, block)| *block).collect();
         blocks.into_iter().map(BlockIndex).collect()
+    }
+
+    fn reaches_all_members(&self) -> bool {
+        self.view().is_some_and(|view| view.isr.len() == self.readable().len())
+    }
+
+    /// Records a block that every reachable in-sync member has failed to read.
+    pub(super) fn note_failed_read(&mut self, view: View, block: BlockIndex) {
+        if self.reaches_all_members() {
+            self.note_unreadable(view, block);
+        } else {
+            self.unreadable.has_unconfirmed = true;
+        }
+    }
+
+    /// Raises the revision once an unconfirmed read can be confirmed, so that the daemon repeats its damage check. The
+    /// last check may have recorded a block that is not listed here, and whose overwrite would change no revision.
+    pub(super) fn advance_unreadable(&mut self) {
+        if self.unreadable.has_unconfirmed && self.reaches_all_members() {
+            self.unreadable.has_unconfirmed = false;
+            self.unreadable.revision += 1;
+        }
     }
 
     /// Records a block that every in-sync member has failed to read.
