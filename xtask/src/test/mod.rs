@@ -47,6 +47,8 @@ const INSTALLER: &str = "q35_systems::installer::";
 const CARGO_INSTALL: &str = "host::setup::what_cargo_installs";
 /// The test that reads 180,000 corrupted file systems.
 const FILE_SYSTEMS: &str = "no_file_system_harms_who_reads_it_at_length";
+/// The test that waits for fifteen minutes while a backup target is down.
+const TARGET_OUTAGE: &str = "backup::copies::a_restore_resumes_after_an_outage";
 /// The tests of private networks and of applications on them.
 const PRIVATE: &str = "private::";
 /// The imports of a running guest over ssh.
@@ -217,6 +219,14 @@ static STEPS: &[Step] = &[
     Step::new("long-simulations", "the simulated pool without each safety rule", long_simulations)
         .background()
         .long(),
+    Step::new("long-target-outage", "a restore during a long outage of its backup target", || {
+        suites::check_filters(&[TARGET_OUTAGE])?;
+        suites::end_to_end(&END_TO_END, &["--ignored", TARGET_OUTAGE])
+    })
+    .needs(PROGRAMS)
+    .tools(END_TO_END_TOOLS)
+    .lane(Lane::Campaigns)
+    .long(),
     Step::new("long-tests", "the crates' tests that are marked as long", long_tests)
         .needs(TESTS)
         .tools(&["virtualenv minio"])
@@ -405,7 +415,8 @@ fn long_file_systems() -> Result<()> {
 fn long_end_to_end() -> Result<()> {
     install(&[UNIT_TOOLS, END_TO_END_TOOLS].concat())?;
     machine::prepare_recipe("guest")?;
-    let skipped = [SYSTEMS, FOOTPRINT, PRIVATE, WARM_IMPORTS, CARGO_INSTALL].map(|filter| ["--skip", filter]);
+    let skipped = [SYSTEMS, FOOTPRINT, PRIVATE, WARM_IMPORTS, CARGO_INSTALL, TARGET_OUTAGE]
+        .map(|filter| ["--skip", filter]);
     suites::end_to_end(&END_TO_END, &[&["--ignored"], skipped.as_flattened()].concat())
 }
 

@@ -19,7 +19,7 @@ pub enum Lane {
     Foreground,
     /// A long step gets its fair share of the CPUs. Any other has idle priority, and must have no real-time deadline.
     Background,
-    /// A second background lane, for chaos campaigns. Each uses about half a CPU.
+    /// A second background lane, for chaos campaigns and other steps that use at most half a CPU.
     Campaigns,
 }
 
