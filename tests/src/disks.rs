@@ -112,7 +112,7 @@ impl Disk {
     /// Simulates a power cut, which discards unsynced data, and mounts the disk again. The disk must not be in use.
     ///
     /// # Errors
-    /// Fails if the disk is not volatile or is still in use.
+    /// Fails if the disk is not volatile, is still in use, or is also mounted elsewhere.
     pub fn cut_power(&self) -> Result<()> {
         self.check_power()?;
         let root = File::open(&self.dir)?;
@@ -126,7 +126,14 @@ impl Disk {
         // Retry the unmount, because a checker may still be reading one of the host's files.
         let what = format!("{} is not in use and can be unmounted", self.dir.display());
         wait_until(UNUSED_DEADLINE, &what, || Ok(Some(umount2(&self.dir, MntFlags::empty())?)))?;
-        self.attach()
+        self.attach()?;
+        // While another mount holds the file system, mounting reuses it in its shut-down state.
+        File::open(&self.dir).and_then(|root| root.sync_all()).with_context(|| {
+            format!(
+                "the disk at {} is still mounted elsewhere; stop programs that have a private mount namespace",
+                self.dir.display()
+            )
+        })
     }
 
     /// Blocks all writes to a volatile disk, or lets them continue.
@@ -280,8 +287,7 @@ mod tests {
     use super::*;
     use std::io::Write as _;
 
-    #[test]
-    fn a_cut_of_power_takes_what_was_not_synced_and_nothing_else() {
+    fn volatile_disk() -> (tempfile::TempDir, PathBuf, Disk) {
         skip::require(skip::Need::Root);
         if !has_volatile_disks() {
             skip::skip(skip::Need::Machine("loop devices"));
@@ -290,6 +296,23 @@ mod tests {
         let dir = run.path().join("h1");
         fs::create_dir(&dir).unwrap();
         let disk = Disk::mount(DiskKind::Volatile, 64 << 20, run.path(), &dir).unwrap();
+        (run, dir, disk)
+    }
+
+    #[test]
+    fn a_power_cut_fails_if_another_mount_holds_the_disk() {
+        let (run, dir, disk) = volatile_disk();
+        let other = run.path().join("other");
+        fs::create_dir(&other).unwrap();
+        mount(Some(&dir), &other, NOTHING, MsFlags::MS_BIND, NOTHING).unwrap();
+        let result = disk.cut_power();
+        unmount_below(run.path());
+        assert!(format!("{:#}", result.unwrap_err()).contains("still mounted elsewhere"));
+    }
+
+    #[test]
+    fn a_cut_of_power_takes_what_was_not_synced_and_nothing_else() {
+        let (run, dir, disk) = volatile_disk();
         let mut file = File::create(dir.join("synced")).unwrap();
         file.write_all(b"first").unwrap();
         file.sync_all().unwrap();
