@@ -131,7 +131,8 @@ fn check_devices(guest: &mut Guest) -> Result<()> {
 
 /// Waits for the guest's second disk, and checks that its serial number is `name`.
 fn expect_disk(guest: &mut Guest, name: &str) -> Result<()> {
-    guest.command("until [ -b /dev/vdb ]; do usleep 10000; done")?;
+    // Linux creates the device node first, then the link in /sys/block, and only then lets the disk be opened.
+    guest.command("until true 2> /dev/null < /dev/vdb; do usleep 10000; done")?;
     let serial = guest.command("cat /sys/block/vdb/serial")?;
     ensure!(serial == name, "the disk that came has the serial number {serial:?}");
     Ok(())
