@@ -220,8 +220,7 @@ static STEPS: &[Step] = &[
         .background()
         .long(),
     Step::new("long-target-outage", "a restore during a long outage of its backup target", || {
-        suites::check_filters(&[TARGET_OUTAGE])?;
-        suites::end_to_end(&END_TO_END, &["--ignored", TARGET_OUTAGE])
+        long_matching(TARGET_OUTAGE)
     })
     .needs(PROGRAMS)
     .tools(END_TO_END_TOOLS)
@@ -236,30 +235,27 @@ static STEPS: &[Step] = &[
         .tools(&["virtualenv minio rclone ntfy grpcurl"])
         .long(),
     Step::new("long-cargo-install", "a migration with the programs of `cargo install --git`", || {
-        suites::check_filters(&[CARGO_INSTALL])?;
-        suites::end_to_end(&END_TO_END, &["--ignored", CARGO_INSTALL])
+        long_matching(CARGO_INSTALL)
     })
     .needs(PROGRAMS)
     .tools(&[Q35])
     .long(),
     Step::new("long-networks", "routers under faults, appliances and Compose applications", || {
         machine::prepare_recipe("guest")?;
-        suites::end_to_end(&END_TO_END, &["--ignored", PRIVATE])
+        long_matching(PRIVATE)
     })
     .needs(TESTS)
     .tools(END_TO_END_TOOLS)
     .long(),
     Step::new("long-imports", "warm imports from libvirt, with each side killed", || {
         machine::prepare_hypervisor()?;
-        suites::end_to_end(&END_TO_END, &["--ignored", WARM_IMPORTS])
+        long_matching(WARM_IMPORTS)
     })
     .needs(TESTS)
     .tools(END_TO_END_TOOLS)
     .long(),
-    release_step("long-footprint", "the memory of the release programs", || {
-        suites::end_to_end(&END_TO_END, &["--ignored", FOOTPRINT])
-    })
-    .only_with_kvm(),
+    release_step("long-footprint", "the memory of the release programs", || long_matching(FOOTPRINT))
+        .only_with_kvm(),
     Step::new("long-released", "compatibility with the programs of all releases", || {
         released::run_older(&programs())
     })
@@ -418,6 +414,12 @@ fn long_end_to_end() -> Result<()> {
     let skipped = [SYSTEMS, FOOTPRINT, PRIVATE, WARM_IMPORTS, CARGO_INSTALL, TARGET_OUTAGE]
         .map(|filter| ["--skip", filter]);
     suites::end_to_end(&END_TO_END, &[&["--ignored"], skipped.as_flattened()].concat())
+}
+
+/// Runs the long end-to-end tests that match `filter`, and fails if there is none.
+fn long_matching(filter: &str) -> Result<()> {
+    suites::check_filters(&[filter])?;
+    suites::end_to_end(&END_TO_END, &["--ignored", filter])
 }
 
 fn long_released_vms() -> Result<()> {
