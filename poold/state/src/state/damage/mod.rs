@@ -69,7 +69,7 @@ impl PoolState {
     }
 
     /// Returns whether a volume's owner must check it for damage. `known` is the digest of the unreadable blocks that
-    /// the owner knows of, or 0 if it has never found one.
+    /// the owner knows of, or 0 if it has never suspected one.
     #[must_use]
     pub fn needs_damage_check(&self, volume: &Volume, known: u64) -> bool {
         let record = volume.damage.as_ref();
