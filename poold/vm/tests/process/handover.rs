@@ -1,6 +1,7 @@
 //! The handover of the probe guest between two real processes, before any commit.
 
 use crate::migration::{MIGRATION, Pair, wait_phase};
+use crate::post_copy;
 use crate::support::PATIENCE;
 use proto::v1;
 use std::time::{Duration, Instant};
@@ -56,13 +57,8 @@ async fn a_guest_continues_with_its_disk_without_a_commit() {
 async fn post_copy_starts_without_a_commit() {
     // userfaultfd needs root.
     skip::require(skip::Need::Root);
-    let (pair, outgoing) = Pair::with_guest("wss=256K noise=1 rate=0 disk=0").await;
-    let outgoing = v1::StartOutgoingRequest {
-        policy: "post-copy".to_owned(),
-        bandwidth_bytes_per_s: 96 << 10,
-        downtime_ms: 1,
-        ..outgoing
-    };
+    let (pair, outgoing) = post_copy::pair().await;
     let (record, _) = hand_over(&pair, outgoing).await;
+    post_copy::assert_unstamped_bytes_intact(&pair.target);
     assert!(record.pages.as_ref().is_some_and(|pages| pages.faulted > 0), "{record:?}");
 }

@@ -6,6 +6,7 @@ mod handover;
 mod machine;
 mod migration;
 mod nbd;
+mod post_copy;
 mod q35;
 mod reclaim;
 mod return_migration;

@@ -1,5 +1,6 @@
 //! Live migration of the probe guest between two real processes, driven as two daemons would.
 
+use crate::post_copy;
 use crate::support::{Host, VmProcess, until};
 use proto::v1;
 use std::path::Path;
@@ -199,16 +200,8 @@ async fn a_running_guest_moves_with_its_memory_and_its_disk() {
 async fn a_guest_that_outruns_the_link_runs_before_its_pages_are_there() {
     // userfaultfd needs root.
     skip::require(skip::Need::Root);
-    // Use a guest without a disk, so that it dirties its whole working set within one pre-copy round. It writes random
-    // data, because compressible pages would all reach the target before it could fault on them.
-    let (mut pair, outgoing) = Pair::with_guest("wss=256K noise=1 rate=0 disk=0").await;
+    let (mut pair, outgoing) = post_copy::pair().await;
     let (mut source, mut target) = (pair.source.client.clone(), pair.target.client.clone());
-    let outgoing = v1::StartOutgoingRequest {
-        policy: "post-copy".to_owned(),
-        bandwidth_bytes_per_s: 96 << 10,
-        downtime_ms: 1,
-        ..outgoing
-    };
     let onward = v1::StartOutgoingRequest { migration_id: MIGRATION + 1, ..outgoing.clone() };
     source.start_outgoing(outgoing).await.unwrap();
     wait_phase(&pair.source, "paused").await;
@@ -226,6 +219,7 @@ async fn a_guest_that_outruns_the_link_runs_before_its_pages_are_there() {
     pair.target.wait_beats(5).await;
     let console = pair.target.console().await;
     assert!(!console.contains("PROBE ERROR") && console.contains(" errors=0"), "{console}");
+    post_copy::assert_unstamped_bytes_intact(&pair.target);
     let record = done.migration.unwrap().record.unwrap();
     let faulted = record.pages.as_ref().map_or(0, |pages| pages.faulted);
     assert!(!record.memory_proved, "it did not go over on demand: {record:?}");

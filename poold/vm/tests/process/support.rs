@@ -43,7 +43,7 @@ pub fn probe() -> &'static Path {
 }
 
 /// Size of guest memory in bytes.
-const MEMORY_BYTES: u64 = 64 << 20;
+pub const MEMORY_BYTES: u64 = 64 << 20;
 
 fn size_of(volume: VolumeId) -> ByteCount {
     if volume == MEMORY { ByteCount(8 * MEMORY_BYTES) } else { DISK }
