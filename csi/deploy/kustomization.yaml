@@ -6,4 +6,4 @@ images:
   - name: localhost/pool-csi
     # If you have pushed the image to a registry, put its name here.
     newName: localhost/pool-csi
-    newTag: 0.4.0
+    newTag: 0.5.0
