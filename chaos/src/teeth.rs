@@ -2,7 +2,6 @@
 
 use anyhow::{Context, Result, bail};
 use proto::Sabotage;
-use proto::sabotage::VARIABLE;
 use serde::Deserialize;
 use std::fs;
 use std::io::Write;
@@ -117,7 +116,7 @@ pub fn try_out(sabotage: Sabotage, bounds: Bounds, dir: &Path) -> Result<Detecti
                 format!("campaign {}", number + 1)
             }
         };
-        campaign.arg("--dir").arg(&dir).env(VARIABLE, sabotage.name()).stdout(Stdio::null());
+        campaign.arg("--dir").arg(&dir).envs(sabotage.environment()).stdout(Stdio::null());
         let status = campaign.status().context("start a campaign")?;
         let report = fs::read(dir.join("report.json")).with_context(|| {
             format!("a campaign without `{}` ended with {status} and no report", sabotage.name())

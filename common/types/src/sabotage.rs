@@ -3,8 +3,9 @@
 //! Only a build with the `sabotage` feature can do so: there, the environment variable `POOL_SABOTAGE` names the one
 //! rule that a process skips. In every other build [`Sabotage::is_on`] is constant `false` and the variable is ignored.
 
-/// The environment variable that names the safety rule to violate.
-pub const VARIABLE: &str = "POOL_SABOTAGE";
+/// The environment variable that names the safety rule to violate. Packaging refuses a program that contains this name.
+#[cfg(feature = "sabotage")]
+const VARIABLE: &str = "POOL_SABOTAGE";
 
 /// A deliberate violation of one safety rule.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -84,6 +85,20 @@ impl Sabotage {
             Sabotage::ALL.into_iter().find(|sabotage| sabotage.name() == name)
         });
         *CHOSEN == Some(self)
+    }
+
+    /// Returns `None`, because no environment variable enables a bug in this build (no `sabotage` feature).
+    #[cfg(not(feature = "sabotage"))]
+    #[must_use]
+    pub const fn environment(self) -> Option<(&'static str, &'static str)> {
+        None
+    }
+
+    /// Returns the name and value of the environment variable that enables this deliberate bug in a child process.
+    #[cfg(feature = "sabotage")]
+    #[must_use]
+    pub const fn environment(self) -> Option<(&'static str, &'static str)> {
+        Some((VARIABLE, self.name()))
     }
 
     /// Returns the sabotage that is enabled in the current process, if any.

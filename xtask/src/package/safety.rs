@@ -6,33 +6,51 @@
 use super::files::PACKAGES;
 use super::output;
 use crate::build::{RELEASED_PACKAGES, cargo};
-use anyhow::{Context, Result, ensure};
-use std::fs;
+use anyhow::{Context, Result, bail, ensure};
 use std::path::Path;
+use std::process::Command;
 
 /// The cargo features that compile in a switch for disabling safety rules.
 const FEATURES: [&str; 2] = ["simulation", "sabotage"];
 
-/// Strings that reveal a switch for disabling safety rules in an unstripped program: the symbol of a thread-local, and
-/// the name of an environment variable.
-const MARKERS: [&str; 2] = ["TAKEN_OUT", "POOL_SABOTAGE"];
+/// The symbol of a thread-local that the feature `simulation` leaves in an unstripped program.
+const SIMULATION_MARKER: &str = "TAKEN_OUT";
+
+/// The name of the environment variable that the feature `sabotage` reads.
+const SABOTAGE_MARKER: &str = "POOL_SABOTAGE";
 
 /// Fails if a program that is about to be packaged contains a switch that disables safety rules.
 pub fn check_release(programs: &Path) -> Result<()> {
     check_features()?;
-    for name in PACKAGES.iter().flat_map(|package| package.programs) {
-        let path = programs.join(name);
-        ensure!(!has_switch(&path)?, "{} can disable safety rules: don't package it", path.display());
-    }
-    Ok(())
+    check_programs(programs, &[SIMULATION_MARKER, SABOTAGE_MARKER])
 }
 
-/// Runs the checks against shipping the switch that disables safety rules, as far as they need no release build. The
-/// test build of the daemon must contain that switch, which shows that `MARKERS` is up to date.
+/// Runs the checks against shipping a switch that disables safety rules, as far as they need no release build.
 pub fn check_without_release(programs_under_test: &Path) -> Result<()> {
     check_features()?;
+    // The test build has the feature `simulation`, so its daemon shows that this marker is up to date.
     let daemon = programs_under_test.join("poold");
-    ensure!(has_switch(&daemon)?, "{} contains none of {MARKERS:?}: update the markers", daemon.display());
+    ensure!(
+        find_marker(&daemon, &[SIMULATION_MARKER])?.is_some(),
+        "{} does not contain {SIMULATION_MARKER}: update the marker",
+        daemon.display()
+    );
+    // It lacks the feature `sabotage`. Code that names the variable all the same would also be in a release.
+    check_programs(programs_under_test, &[SABOTAGE_MARKER])
+}
+
+/// Fails if one of the packaged programs in the directory `programs` contains one of `markers`.
+fn check_programs(programs: &Path, markers: &[&str]) -> Result<()> {
+    for name in PACKAGES.iter().flat_map(|package| package.programs) {
+        let path = programs.join(name);
+        if let Some(marker) = find_marker(&path, markers)? {
+            bail!(
+                "{} contains {marker}, so it can disable safety rules: don't package it, and put the code that uses \
+                 this name behind its cargo feature",
+                path.display()
+            );
+        }
+    }
     Ok(())
 }
 
@@ -54,15 +72,26 @@ fn with_switch(tree: &str) -> Vec<&str> {
     tree.lines().filter(has_feature).collect()
 }
 
-fn has_switch(program: &Path) -> Result<bool> {
-    let bytes = fs::read(program).with_context(|| format!("read {}", program.display()))?;
-    let text = String::from_utf8_lossy(&bytes);
-    Ok(MARKERS.iter().any(|marker| text.contains(marker)))
+/// Returns the first of `markers` that `program` contains.
+fn find_marker<'a>(program: &Path, markers: &[&'a str]) -> Result<Option<&'a str>> {
+    for marker in markers {
+        // This program is not optimised, and would take seconds to search a daemon.
+        let mut grep = Command::new("grep");
+        grep.env("LC_ALL", "C").args(["--quiet", "--fixed-strings", marker]).arg(program);
+        let status = grep.status().context("run grep")?;
+        match status.code() {
+            Some(0) => return Ok(Some(marker)),
+            Some(1) => {}
+            _ => bail!("{} can't be searched: grep failed ({status})", program.display()),
+        }
+    }
+    Ok(None)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::fs;
 
     #[test]
     fn a_feature_that_adds_a_switch_is_found() {
@@ -71,12 +100,25 @@ mod tests {
     }
 
     #[test]
-    fn a_program_with_a_switch_is_found() {
-        let program = tempfile::NamedTempFile::new().unwrap();
-        for (bytes, expected) in [(&b"\xffmain\0"[..], false), (b"\xff_ZN7storage6safety9TAKEN_OUT\0", true)]
-        {
-            fs::write(&program, bytes).unwrap();
-            assert_eq!(has_switch(program.path()).unwrap(), expected);
+    fn a_program_with_a_switch_is_refused() {
+        let programs = tempfile::tempdir().unwrap();
+        let markers = [SIMULATION_MARKER, SABOTAGE_MARKER];
+        assert!(check_programs(programs.path(), &markers).is_err(), "missing programs pass");
+        for name in PACKAGES.iter().flat_map(|package| package.programs) {
+            fs::write(programs.path().join(name), b"\xffmain\0").unwrap();
         }
+        check_programs(programs.path(), &markers).unwrap();
+        for bytes in [&b"\xff_ZN7storage6safety9TAKEN_OUT\0"[..], b"\0\xffno_proxyPOOL_SABOTAGEstart"] {
+            fs::write(programs.path().join("poold-backup"), bytes).unwrap();
+            let error = check_programs(programs.path(), &markers).unwrap_err().to_string();
+            assert!(error.contains("poold-backup contains"), "{error}");
+        }
+    }
+
+    #[test]
+    fn the_sabotage_marker_is_the_name_of_the_variable() {
+        let source = ::tests::binaries::workspace_dir().join("common/types/src/sabotage.rs");
+        let definition = format!("const VARIABLE: &str = \"{SABOTAGE_MARKER}\";");
+        assert!(fs::read_to_string(source).unwrap().contains(&definition));
     }
 }

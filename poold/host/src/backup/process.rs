@@ -115,7 +115,7 @@ fn spawn(context: &NodeContext) -> io::Result<(Child, UnixStream)> {
     if let Some(proxy) = context.proxy.proxy.clone().map(String::from) {
         command.env("http_proxy", &proxy).env("https_proxy", &proxy);
     }
-    command.envs(proto::Sabotage::chosen().map(|it| (proto::sabotage::VARIABLE, it.name())));
+    command.envs(proto::Sabotage::chosen().and_then(proto::Sabotage::environment));
     command.envs(context.proxy.no_proxy.iter().map(|hosts| ("no_proxy", hosts)));
     let child = command.stdin(OwnedFd::from(there)).stdout(Stdio::null()).kill_on_drop(true).spawn()?;
     Ok((child, UnixStream::from_std(here)?))
