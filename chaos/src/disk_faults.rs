@@ -116,7 +116,7 @@ fn flip_bits_of_files(files: &[PathBuf], bits: u64) -> Result<()> {
         bail!("there is no data to hit");
     }
     let mut random = StdRng::seed_from_u64(bits);
-    for (path, at) in pieces.choose_multiple(&mut random, usize::try_from(bits).unwrap_or(usize::MAX)) {
+    for (path, at) in pieces.sample(&mut random, usize::try_from(bits).unwrap_or(usize::MAX)) {
         let file = File::options().read(true).write(true).open(path)?;
         let mut byte = [0];
         file.read_exact_at(&mut byte, *at)?;

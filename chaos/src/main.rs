@@ -244,7 +244,7 @@ fn run_campaign(config: &Config) -> Result<Report> {
     let turn = tests::alone();
     let report = campaign::run(config)?;
     drop(turn);
-    print_report(&report, &config.dir)?;
+    let _ = print_report(&report, &config.dir)?;
     Ok(report)
 }
 
@@ -399,7 +399,7 @@ fn run_scenario(name: &str, scenario: &Scenario, dir: Option<PathBuf>) -> Result
     let turn = tests::alone();
     let report = case::run(scenario, dir.clone())?;
     drop(turn);
-    print_report(&report, &dir)?;
+    let _ = print_report(&report, &dir)?;
     Ok(report)
 }
 

@@ -3,7 +3,7 @@
 use ::tests::{DiskKind, Traffic};
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom as _, SliceRandom as _};
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use serde::{Deserialize, Serialize};
 
 pub use crate::fault::{Child, DiskPart, Fault, Gray, Kept, Victim};
@@ -43,7 +43,6 @@ pub enum FaultMix {
 
 impl FaultMix {
     /// Returns the steps of the fault plan for `seed`. The iterator is endless, except for [`Self::People`].
-    #[must_use]
     pub fn steps(&self, seed: u64, scale: Scale) -> Box<dyn Iterator<Item = Step>> {
         match self {
             Self::Machines => Box::new(Plan::new(seed, scale)),

@@ -3,7 +3,7 @@
 use crate::fault::{Fault, Redundant, Victim};
 use crate::pace;
 use anyhow::Result;
-use rand::{Rng as _, SeedableRng as _, rngs::StdRng, seq::SliceRandom as _};
+use rand::{RngExt as _, SeedableRng as _, rngs::StdRng, seq::SliceRandom as _};
 use std::time::Duration;
 use tests::{Host, Link, Pool, wait::wait_for};
 

@@ -66,7 +66,7 @@ impl Unsent {
                 into.merge(first, &taken);
                 // Advance the background sender's position, unless a page fault has moved it in the meantime.
                 let from = start * PIECE_WORDS;
-                let _ = self.next.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |next| {
+                let _ = self.next.try_update(Ordering::Relaxed, Ordering::Relaxed, |next| {
                     (next / PIECE_WORDS * PIECE_WORDS == from).then_some(words.end)
                 });
                 return Some(first..first + taken.len());

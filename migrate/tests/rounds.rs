@@ -16,7 +16,7 @@ use migrate::{
     proof::{PageHashes, SourceMemory, hash_memory},
     wire::batch::Round,
 };
-use rand::Rng;
+use rand::RngExt;
 use sim_core::random::Random;
 use std::sync::atomic::AtomicBool;
 use support::ModelGuest;

@@ -47,7 +47,6 @@ fn code(signal: Signal) -> u8 {
 }
 
 /// Returns the exit code for a command that `signal` interrupted.
-#[must_use]
 pub fn exit_code(signal: Signal) -> ExitCode {
     ExitCode::from(code(signal))
 }

@@ -87,7 +87,9 @@ impl FirmwareImage {
     /// Returns the image's bytes.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
-        postcard::to_extend(&self.0, MAGIC.to_vec()).expect("a map of bytes can be serialised")
+        let mut bytes = MAGIC.to_vec();
+        postcard::to_extend(&self.0, &mut bytes).expect("a map of bytes can be serialised");
+        bytes
     }
 
     /// Adds or replaces a file.

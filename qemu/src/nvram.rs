@@ -53,7 +53,7 @@ impl Nvram {
     /// Returns the record, padded to whole blocks.
     #[must_use]
     pub fn encode(&self) -> Bytes {
-        let body = lz4_flex::compress(&postcard::to_stdvec(self).expect("bytes can be serialised"));
+        let body = lz4_flex::block::compress(&postcard::to_vec(self).expect("bytes can be serialised"));
         let length = u32::try_from(body.len()).expect("the parts are bounded");
         let mut record = [MAGIC, &length.to_le_bytes(), blake3::hash(&body).as_bytes(), &body].concat();
         record.resize(record.len().next_multiple_of(BLOCK_BYTES), 0);
@@ -67,7 +67,7 @@ impl Nvram {
         let (hash, rest) = rest.split_first_chunk::<32>()?;
         let body =
             rest.get(..u32::from_le_bytes(*length) as usize).filter(|body| blake3::hash(body) == *hash)?;
-        postcard::from_bytes(&lz4_flex::decompress(body, SLOT_BYTES).ok()?).ok()
+        postcard::from_bytes(&lz4_flex::block::decompress(body, SLOT_BYTES).ok()?).ok()
     }
 
     /// Returns the newest record of a volume, or an empty one for a new volume.

@@ -11,7 +11,7 @@
 use anyhow::{Context, Result};
 use bytes::Bytes;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::collections::HashMap;
 use std::hint::black_box;
 use std::io::Write;

@@ -12,7 +12,7 @@
 use anyhow::{Context, Result};
 use bytes::Bytes;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::Write;

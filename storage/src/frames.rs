@@ -13,6 +13,7 @@ use crate::wire::{DATA_BYTES_MAX, HEADER_BYTES_MAX, HELLO_BYTES_MAX};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use postcard::ser_flavors::Flavor;
 use serde::{Serialize, de::DeserializeOwned};
+use std::convert::Infallible;
 use std::io::{self, IoSlice};
 use tokio::io::{AsyncWrite, AsyncWriteExt, WriteHalf};
 use types::limits::BLOCK_BYTES;
@@ -177,18 +178,20 @@ struct AppendTo<'a>(&'a mut BytesMut);
 
 impl Flavor for AppendTo<'_> {
     type Output = ();
+    type PushError = Infallible;
+    type FinalizeError = Infallible;
 
-    fn try_push(&mut self, byte: u8) -> postcard::Result<()> {
+    fn try_push(&mut self, byte: u8) -> Result<(), Infallible> {
         self.0.put_u8(byte);
         Ok(())
     }
 
-    fn try_extend(&mut self, bytes: &[u8]) -> postcard::Result<()> {
+    fn try_extend(&mut self, bytes: &[u8]) -> Result<(), Infallible> {
         self.0.extend_from_slice(bytes);
         Ok(())
     }
 
-    fn finalize(self) -> postcard::Result<()> {
+    fn finalize(self) -> Result<(), Infallible> {
         Ok(())
     }
 }
@@ -272,11 +275,8 @@ impl<I: Incoming> FrameReader<I> {
 
     fn take_header<H: DeserializeOwned>(&mut self, lengths: Lengths) -> io::Result<H> {
         let len = PREFIX_BYTES + lengths.header;
-        let (header, rest) = postcard::take_from_bytes(&self.incoming.first(len)[PREFIX_BYTES..])
+        let header = postcard::from_bytes_exact(&self.incoming.first(len)[PREFIX_BYTES..])
             .map_err(|error| invalid(error.to_string()))?;
-        if !rest.is_empty() {
-            return Err(invalid("trailing bytes after the header".to_owned()));
-        }
         self.incoming.skip(len);
         Ok(header)
     }

@@ -153,7 +153,7 @@ mod tests {
     #[test]
     fn checksums_come_out_as_they_went_in_and_parts_of_one_are_refused() {
         let content = HashedBlocks::new(VolumeId(3), BlockIndex(9), Bytes::from(vec![7; 2 * BLOCK_BYTES]));
-        let bytes = postcard::to_stdvec(content.checksums()).unwrap();
+        let bytes = postcard::to_vec(content.checksums()).unwrap();
         assert_eq!(bytes.len(), 1 + 2 * CHECKSUM_BYTES);
         let checksums: Checksums = postcard::from_bytes(&bytes).unwrap();
         assert_eq!(HashedBlocks::hashed(content.data().clone(), checksums.clone()), Some(content));

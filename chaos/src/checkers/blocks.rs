@@ -125,7 +125,7 @@ fn clusters(calls: &[Call]) -> Result<BTreeMap<u64, Cluster>, (u64, String)> {
 mod tests {
     use super::*;
     use rand::rngs::StdRng;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
 
     fn call(from_ms: u64, to_ms: u64, call: BlockCall) -> Call {
         Call { from_ms, to_ms, call }

@@ -8,7 +8,7 @@ use super::{HEALED_DEADLINE, NOT_FOUND, content};
 use crate::nbd::Export;
 use crate::observation::{ModelEvent, Recorder, Run, Seen};
 use anyhow::{Context as _, Result, ensure};
-use rand::{Rng as _, SeedableRng as _, rngs::StdRng, seq::SliceRandom as _};
+use rand::{RngExt as _, SeedableRng as _, rngs::StdRng, seq::SliceRandom as _};
 use serde_json::Value;
 use std::{collections::BTreeMap, fs};
 use tests::{

@@ -1,6 +1,6 @@
 //! The operations of the model-checked workload.
 
-use rand::Rng;
+use rand::RngExt;
 use rand::seq::{IndexedRandom as _, IteratorRandom as _};
 use std::fs;
 use std::path::Path;

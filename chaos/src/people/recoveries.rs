@@ -1,7 +1,7 @@
 //! Operator mistakes with `poold recover`.
 
 use anyhow::{Context as _, Result, ensure};
-use rand::Rng as _;
+use rand::RngExt as _;
 use std::process::Stdio;
 use std::time::Duration;
 use tests::{Host, Running};

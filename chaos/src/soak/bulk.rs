@@ -6,7 +6,7 @@ use crate::nbd::Export;
 use crate::observation::{ModelEvent, Recorder, Seen};
 use crate::stamps::{BLOCK_BYTES, content};
 use anyhow::Result;
-use rand::{Rng as _, SeedableRng as _, rngs::StdRng};
+use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 use tests::{Pool, nbd::socket_of, wait::wait_for};
 
 const FILL_PERCENT: u64 = 70;

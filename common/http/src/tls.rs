@@ -60,11 +60,21 @@ pub(crate) fn host_roots() -> RootCertStore {
     roots
 }
 
+/// Returns the cryptography of TLS connections.
+#[must_use]
+#[expect(
+    deprecated,
+    reason = "ring has no post-quantum key exchange, but is the library of all our cryptography"
+)]
+pub fn provider() -> Arc<rustls::crypto::CryptoProvider> {
+    Arc::new(rustls::crypto::ring::default_provider())
+}
+
 /// Returns settings that trust `roots` and the certificates in `ca_pem`.
 pub(crate) fn client_config(mut roots: RootCertStore, ca_pem: &str) -> Result<Arc<ClientConfig>, TlsError> {
     let own = check_ca(ca_pem)?;
     roots.add_parsable_certificates(own.clone());
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = provider();
     let standard = WebPkiServerVerifier::builder_with_provider(roots.into(), provider.clone()).build();
     let standard = standard.map_err(|_| TlsError::NoRoots)?;
     let config = ClientConfig::builder_with_provider(provider)

@@ -44,59 +44,73 @@ macro_rules! object_id {
 
 object_id!(
     /// Identifies a host; also its Raft node id.
-    HostId, "host-"
+    HostId,
+    "host-"
 );
 object_id!(
     /// Identifies a block store on one disk of a host. A host's first store has the host's number.
-    StoreId, "disk-"
+    StoreId,
+    "disk-"
 );
 object_id!(
     /// Identifies a virtual machine.
-    VmId, "vm-"
+    VmId,
+    "vm-"
 );
 object_id!(
     /// Identifies a replicated volume.
-    VolumeId, "vol-"
+    VolumeId,
+    "vol-"
 );
 object_id!(
     /// Identifies a snapshot of a volume.
-    SnapshotId, "snap-"
+    SnapshotId,
+    "snap-"
 );
 object_id!(
     /// Identifies a snapshot of all disks of a VM.
-    VmSnapshotId, "vmsnap-"
+    VmSnapshotId,
+    "vmsnap-"
 );
 object_id!(
     /// Identifies an imported kernel, initrd or disk image.
-    ImageId, "img-"
+    ImageId,
+    "img-"
 );
 object_id!(
     /// Identifies a long-running operation.
-    TaskId, "task-"
+    TaskId,
+    "task-"
 );
 object_id!(
     /// Identifies one attempt to live-migrate a VM.
-    MigrationId, "mig-"
+    MigrationId,
+    "mig-"
 );
 object_id!(
     /// Identifies an affinity, anti-affinity or start order group.
-    GroupId, "group-"
+    GroupId,
+    "group-"
 );
 object_id!(
     /// Identifies a cluster: a set of hosts with one CPU profile.
-    ClusterId, "cluster-"
+    ClusterId,
+    "cluster-"
 );
 object_id!(
     /// Identifies a VM network.
-    NetworkId, "net-"
+    NetworkId,
+    "net-"
 );
 object_id!(
     /// Identifies a template from which VMs are created.
-    TemplateId, "template-"
+    TemplateId,
+    "template-"
 );
 object_id!(
     /// Identifies a join token or an access token.
-    TokenId, "token-"
+    TokenId,
+    "token-"
 );
 object_id!(
     /// Identifies a backup target.
@@ -233,7 +247,7 @@ mod tests {
     #[test]
     fn a_position_that_none_reaches_is_refused_where_it_is_decoded() {
         let decode = |value: u64| {
-            let bytes = postcard::to_stdvec(&value).unwrap();
+            let bytes = postcard::to_vec(&value).unwrap();
             postcard::from_bytes::<Sequence>(&bytes).ok()
         };
         assert_eq!(decode(44), Some(Sequence(44)));

@@ -107,6 +107,10 @@ impl ClientCertVerifier for Pinned {
 }
 
 /// Returns a TLS provider limited to AES-128-GCM, which every CPU of a pool accelerates and which QUIC requires anyway.
+#[expect(
+    deprecated,
+    reason = "ring has no post-quantum key exchange, but is the library of all our cryptography"
+)]
 fn provider() -> Arc<CryptoProvider> {
     let cipher_suites = vec![ring::cipher_suite::TLS13_AES_128_GCM_SHA256];
     Arc::new(CryptoProvider { cipher_suites, ..ring::default_provider() })

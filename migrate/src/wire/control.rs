@@ -221,7 +221,7 @@ pub enum Refusal {
 /// The message exceeds the size limit, which the bounds on its lists rule out.
 #[must_use]
 pub fn encode<M: Serialize>(message: &M) -> Vec<u8> {
-    let body = postcard::to_stdvec(message).expect("control messages always serialise");
+    let body = postcard::to_vec(message).expect("control messages always serialise");
     assert!(body.len() <= CONTROL_BYTES_MAX, "a control message of {} bytes", body.len());
     let mut out = Vec::with_capacity(4 + body.len());
     out.extend_from_slice(&u32::try_from(body.len()).expect("checked above").to_le_bytes());
@@ -234,8 +234,8 @@ pub fn encode<M: Serialize>(message: &M) -> Vec<u8> {
 /// # Errors
 /// [`WireError::Control`] if the body is malformed, exceeds a list limit or has trailing bytes.
 pub fn decode<M: DeserializeOwned + Bounded>(body: &[u8]) -> Result<M, WireError> {
-    let (message, rest) = postcard::take_from_bytes::<M>(body).map_err(|_| WireError::Control)?;
-    if rest.is_empty() && message.is_bounded() { Ok(message) } else { Err(WireError::Control) }
+    let message = postcard::from_bytes_exact::<M>(body).map_err(|_| WireError::Control)?;
+    if message.is_bounded() { Ok(message) } else { Err(WireError::Control) }
 }
 
 /// A migration control message whose lists have length limits, which are checked after decoding.

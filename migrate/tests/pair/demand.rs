@@ -10,7 +10,7 @@ use migrate::{
     source::SourceEvent,
     target::TargetEvent,
 };
-use rand::Rng;
+use rand::RngExt;
 use std::{sync::atomic::Ordering, time::Duration};
 use types::PageIndex;
 

@@ -22,7 +22,7 @@ use migrate::{
         control,
     },
 };
-use rand::Rng;
+use rand::RngExt;
 use sim_core::random::Random;
 use std::time::Duration;
 use types::{MigrationId, PageIndex, Sequence, VmId, VolumeId};

@@ -19,7 +19,7 @@ mod world;
 
 use migrate::{Outcome, PageSupply, Policy, Proof, SourcePhase, TargetPhase};
 use plan::{Decision, Fault, FirstToHear, Mishap, MishapKind, Plan};
-use rand::Rng;
+use rand::RngExt;
 use sim_core::random::Random;
 use std::{
     sync::{Arc, atomic::Ordering},

@@ -19,7 +19,7 @@ use migrate::{
     target::{Target, TargetCommand, TargetEvent, TargetFailure, TargetSettings},
     wire::{Kept, ToSource, ToTarget, batch::Round, control},
 };
-use rand::Rng;
+use rand::RngExt;
 use sim_core::{agenda::Agenda, random::Random};
 use std::{
     collections::{BTreeSet, HashMap},

@@ -259,7 +259,6 @@ pub fn warning(text: &str) {
 }
 
 /// Writes a failure to standard error and returns the exit code.
-#[must_use]
 pub fn report(failure: &Failure, format: Format) -> ExitCode {
     // A closed output pipe needs no error message.
     if failure.exit != Exit::BrokenPipe {
@@ -286,7 +285,6 @@ fn failure_text(failure: &Failure, format: Format) -> String {
 }
 
 /// Prints a clap error and returns the exit code. `--help` and `--version` count as success.
-#[must_use]
 pub fn report_usage(error: &clap::Error, arguments: impl Iterator<Item: Into<OsString>>) -> ExitCode {
     if !error.use_stderr() {
         error.print().ok();

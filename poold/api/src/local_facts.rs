@@ -81,7 +81,7 @@ impl LocalFacts {
         let volatile = self.stores.volatile().into_iter().filter_map(|id| state.store(id));
         AgentFigures {
             time_ms: last.time_ms,
-            host: Some(last.host).filter(|_| last.time_ms > 0),
+            host: (last.time_ms > 0).then_some(last.host),
             vms: vms.collect(),
             web_fingerprint: self.context.clients.web_fingerprint(),
             certificate_ends_ms: self.context.clients.certificate_ends_ms(),

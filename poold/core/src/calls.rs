@@ -62,6 +62,7 @@ impl BufferedRequest {
     ///
     /// # Errors
     /// The body is interrupted or exceeds the gRPC message limit; the error value holds only the request head.
+    #[expect(clippy::result_large_err, reason = "both cases have the same type")]
     pub async fn read(request: Request<Body>) -> Result<Self, Self> {
         let (parts, body) = request.into_parts();
         match Limited::new(body, GRPC_MESSAGE_BYTES_MAX).collect().await {

@@ -1,6 +1,6 @@
 //! Decides which backups or snapshots a retention keeps, by the rules of `restic forget`.
 
-use jiff::{Timestamp, Zoned, tz::TimeZone};
+use jiff::{Timestamp, ZonedDateTime, tz::TimeZone};
 use pool_state::state::Retention;
 
 /// Returns the rules that keep each backup; none means that it has expired.
@@ -40,9 +40,9 @@ pub fn time_zone(name: &str) -> Option<TimeZone> {
 
 /// Converts a Unix time, saturating at the end of the calendar.
 #[must_use]
-pub fn local_time(ms: u64, zone: &TimeZone) -> Zoned {
+pub fn local_time(ms: u64, zone: &TimeZone) -> ZonedDateTime {
     let time = i64::try_from(ms).ok().and_then(|ms| Timestamp::from_millisecond(ms).ok());
-    time.unwrap_or(Timestamp::MAX).to_zoned(zone.clone())
+    time.unwrap_or(Timestamp::MAX).to_zoned_datetime(zone.clone())
 }
 
 #[cfg(test)]

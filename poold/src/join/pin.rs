@@ -7,7 +7,7 @@
 use poold_core::identity::{ANY_HOST, fingerprint_of_der};
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::crypto::{CryptoProvider, ring, verify_tls12_signature, verify_tls13_signature};
+use rustls::crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
 use std::io;
@@ -24,7 +24,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// # Errors
 /// Fails if the host is unreachable, or with `InvalidData` if it is not part of the pool.
 pub async fn fetch_ca(address: &str, ca_fingerprint: &str) -> io::Result<CertificateDer<'static>> {
-    let provider = Arc::new(ring::default_provider());
+    let provider = pool_http::tls::provider();
     let verifier = Arc::new(PinVerifier {
         ca_fingerprint: ca_fingerprint.to_owned(),
         provider: provider.clone(),

@@ -206,7 +206,7 @@ async fn a_host_that_only_pretends_to_be_the_pool_learns_nothing() {
     let (key, public_key) = poold_core::identity::generate_key().unwrap();
     let cert = liar.sign_host(HostId(1), &public_key).unwrap();
     let der = |pem: &str| rustls::pki_types::CertificateDer::from_pem_slice(pem.as_bytes()).unwrap();
-    let provider = std::sync::Arc::new(rustls::crypto::ring::default_provider());
+    let provider = pool_http::tls::provider();
     let config = rustls::ServerConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .unwrap()

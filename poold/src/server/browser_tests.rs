@@ -28,7 +28,7 @@ fn stranger(pool: &TestPool, offers: &[&str]) -> io::Result<TlsConnector> {
     let pem = std::fs::read(pool.hosts[0].data_dir.join("identity/web-own.pem"))?;
     let mut roots = rustls::RootCertStore::empty();
     roots.add(CertificateDer::from_pem_slice(&pem).unwrap()).unwrap();
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = pool_http::tls::provider();
     let config = rustls::ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
     let mut config = config.unwrap().with_root_certificates(roots).with_no_client_auth();
     config.alpn_protocols = offers.iter().map(|protocol| protocol.as_bytes().to_vec()).collect();

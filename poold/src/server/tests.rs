@@ -49,7 +49,7 @@ async fn raw_tls(pool: &TestPool, offers: &[&str]) -> tokio_rustls::client::TlsS
     let mut roots = rustls::RootCertStore::empty();
     roots.add(certificate(pool.ca.cert_pem())).unwrap();
     let key = rustls::pki_types::PrivateKeyDer::from_pem_slice(key.as_bytes()).unwrap();
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = pool_http::tls::provider();
     let mut config = rustls::ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .unwrap()

@@ -16,7 +16,6 @@ use super::incoming::TrackedStream;
 use futures::{Stream, StreamExt as _};
 use poold_api::web::redirect::redirect_plain_http;
 use poold_core::identity::{HostIdentity, SharedIdentity, WebIdentity};
-use rustls::crypto::ring;
 use rustls::server::{Acceptor, ClientHello, WebPkiClientVerifier};
 use rustls::{RootCertStore, ServerConfig};
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, pem, pem::PemObject as _};
@@ -92,7 +91,7 @@ pub fn server_config(identity: &HostIdentity) -> Result<ServerConfig, TlsError> 
 fn browser_config(identity: &WebIdentity) -> Result<ServerConfig, TlsError> {
     let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(identity.cert_pem.as_bytes()).collect();
     let key = PrivateKeyDer::from_pem_slice(identity.key_pem.as_bytes())?;
-    let mut config = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
+    let mut config = ServerConfig::builder_with_provider(pool_http::tls::provider())
         .with_safe_default_protocol_versions()?
         .with_no_client_auth()
         .with_single_cert(chain?, key)?;

@@ -21,7 +21,7 @@ fn transfer(target: u64, vote: Vote<u64>) -> Vec<RaftMessage> {
         last_membership: StoredMembership::default(),
         snapshot_id: "far-ahead".to_owned(),
     };
-    let header = postcard::to_stdvec(&SnapshotHeader { vote, meta }).unwrap();
+    let header = postcard::to_vec(&SnapshotHeader { vote, meta }).unwrap();
     let bytes = encode(&content).unwrap();
     let pieces = bytes.chunks(16).map(<[u8]>::to_vec);
     std::iter::once(header).chain(pieces).map(|payload| RaftMessage { target, payload }).collect()

@@ -28,49 +28,124 @@ macro_rules! lookup {
 impl PoolState {
     lookup!(
         /// Looks up a host by id, including removed hosts.
-        host, hosts, HostId, Host, Host);
+        host,
+        hosts,
+        HostId,
+        Host,
+        Host
+    );
     lookup!(
         /// Looks up a VM by id.
-        vm, vms, VmId, Vm, Vm);
+        vm,
+        vms,
+        VmId,
+        Vm,
+        Vm
+    );
     lookup!(
         /// Looks up a volume by id.
-        volume, volumes, VolumeId, crate::state::Volume, Volume);
+        volume,
+        volumes,
+        VolumeId,
+        crate::state::Volume,
+        Volume
+    );
     lookup!(
         /// Looks up a volume snapshot by id.
-        snapshot, snapshots, SnapshotId, crate::state::Snapshot, Snapshot);
+        snapshot,
+        snapshots,
+        SnapshotId,
+        crate::state::Snapshot,
+        Snapshot
+    );
     lookup!(
         /// Looks up a VM snapshot by id.
-        vm_snapshot, vm_snapshots, VmSnapshotId, crate::state::VmSnapshot, Snapshot);
+        vm_snapshot,
+        vm_snapshots,
+        VmSnapshotId,
+        crate::state::VmSnapshot,
+        Snapshot
+    );
     lookup!(
         /// Looks up an image by id.
-        image, images, ImageId, crate::state::Image, Image);
+        image,
+        images,
+        ImageId,
+        crate::state::Image,
+        Image
+    );
     lookup!(
         /// Looks up a task by id.
-        task, tasks, TaskId, crate::state::Task, Task);
+        task,
+        tasks,
+        TaskId,
+        crate::state::Task,
+        Task
+    );
     lookup!(
         /// Looks up a migration by id.
-        migration, migrations, MigrationId, crate::state::Migration, Migration);
+        migration,
+        migrations,
+        MigrationId,
+        crate::state::Migration,
+        Migration
+    );
     lookup!(
         /// Looks up a join token by id.
-        token, tokens, TokenId, crate::state::Token, Token);
+        token,
+        tokens,
+        TokenId,
+        crate::state::Token,
+        Token
+    );
     lookup!(
         /// Looks up a group by id.
-        group, groups, GroupId, crate::state::Group, Group);
+        group,
+        groups,
+        GroupId,
+        crate::state::Group,
+        Group
+    );
     lookup!(
         /// Looks up a template by id.
-        template, templates, TemplateId, crate::state::Template, Template);
+        template,
+        templates,
+        TemplateId,
+        crate::state::Template,
+        Template
+    );
     lookup!(
         /// Looks up a cluster by id.
-        cluster, clusters, ClusterId, crate::state::Cluster, Cluster);
+        cluster,
+        clusters,
+        ClusterId,
+        crate::state::Cluster,
+        Cluster
+    );
     lookup!(
         /// Looks up a network by id.
-        network, networks, NetworkId, crate::state::Network, Network);
+        network,
+        networks,
+        NetworkId,
+        crate::state::Network,
+        Network
+    );
     lookup!(
         /// Looks up a backup target by id.
-        backup_target, backup_targets, BackupTargetId, crate::state::BackupTarget, BackupTarget);
+        backup_target,
+        backup_targets,
+        BackupTargetId,
+        crate::state::BackupTarget,
+        BackupTarget
+    );
     lookup!(
         /// Looks up a backup plan by id.
-        backup_plan, backup_plans, BackupPlanId, crate::state::BackupPlan, BackupPlan);
+        backup_plan,
+        backup_plans,
+        BackupPlanId,
+        crate::state::BackupPlan,
+        BackupPlan
+    );
 
     /// Returns the hosts that have not been removed.
     pub fn members(&self) -> impl Iterator<Item = &Host> {

@@ -61,7 +61,7 @@ impl Pool {
             tokio::spawn(async move {
                 let answered = async {
                     let proposal = postcard::from_bytes(&read(&mut stream).await?)?;
-                    write(&mut stream, &postcard::to_stdvec(&pool.commit(proposal))?).await
+                    write(&mut stream, &postcard::to_vec(&pool.commit(proposal))?).await
                 };
                 if let Err(error) = answered.await {
                     eprintln!("a proposal was not answered: {error}");
@@ -104,7 +104,7 @@ impl Authority for RemotePool {
 
 async fn ask(socket: &Path, proposal: &VolumeProposal) -> Result<Result<VolumeView, ProposalError>> {
     let mut stream = UnixStream::connect(socket).await?;
-    write(&mut stream, &postcard::to_stdvec(proposal)?).await?;
+    write(&mut stream, &postcard::to_vec(proposal)?).await?;
     Ok(postcard::from_bytes(&read(&mut stream).await?)?)
 }
 

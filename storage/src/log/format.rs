@@ -210,7 +210,7 @@ impl BatchHeader {
     /// batch.
     #[must_use]
     pub fn encode(&self) -> EncodedHeader {
-        let body = postcard::to_stdvec(self).expect("plain data can be written");
+        let body = postcard::to_vec(self).expect("plain data can be written");
         assert!(body.len() + PREFIX_BYTES <= HEADER_BYTES_MAX, "a header of {} bytes", body.len());
         let hash = *blake3::hash(&body).as_bytes();
         let mut bytes = Vec::with_capacity((body.len() + PREFIX_BYTES).next_multiple_of(BLOCK_BYTES));
@@ -305,7 +305,7 @@ mod tests {
     #[test]
     fn every_flipped_bit_of_a_header_shows() {
         let encoded = header().encode();
-        let body = postcard::to_stdvec(&header()).unwrap().len();
+        let body = postcard::to_vec(&header()).unwrap().len();
         for at in 0..PREFIX_BYTES + body {
             let mut bytes = encoded.bytes.clone();
             bytes[at] ^= 1;

@@ -175,8 +175,8 @@ impl Checkpoints {
 
 fn encode(checkpoint: &DiskCheckpoint) -> Vec<u8> {
     let (version, body) = match &checkpoint.extension {
-        Some(extension) => (VERSION, postcard::to_stdvec(&(checkpoint, extension, &checkpoint.live))),
-        None => (VERSION_BELOW_LEVEL_7, postcard::to_stdvec(&(checkpoint, &checkpoint.live))),
+        Some(extension) => (VERSION, postcard::to_vec(&(checkpoint, extension, &checkpoint.live))),
+        None => (VERSION_BELOW_LEVEL_7, postcard::to_vec(&(checkpoint, &checkpoint.live))),
     };
     let body = body.expect("plain data can be written");
     let mut bytes = Vec::with_capacity(HEADER_BYTES + body.len());

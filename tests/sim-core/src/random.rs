@@ -2,24 +2,27 @@
 //! seeds.
 
 use rand::rngs::StdRng;
-use rand::{Rng, RngCore, SeedableRng};
+use rand::{RngExt, SeedableRng, TryRng};
+use std::convert::Infallible;
 use std::time::Duration;
 
 /// A seeded, deterministic random number generator.
 pub struct Random(StdRng);
 
 /// Lets the `rand` crate's distributions draw from this generator.
-impl RngCore for Random {
-    fn next_u32(&mut self) -> u32 {
-        self.0.next_u32()
+impl TryRng for Random {
+    type Error = Infallible;
+
+    fn try_next_u32(&mut self) -> Result<u32, Infallible> {
+        self.0.try_next_u32()
     }
 
-    fn next_u64(&mut self) -> u64 {
-        self.0.next_u64()
+    fn try_next_u64(&mut self) -> Result<u64, Infallible> {
+        self.0.try_next_u64()
     }
 
-    fn fill_bytes(&mut self, bytes: &mut [u8]) {
-        self.0.fill_bytes(bytes);
+    fn try_fill_bytes(&mut self, bytes: &mut [u8]) -> Result<(), Infallible> {
+        self.0.try_fill_bytes(bytes)
     }
 }
 

@@ -85,7 +85,9 @@ pub fn write(state: &MachineState, bytes: Vec<u8>) -> Result<Vec<u8>, StateError
     }
     let cmos_index = *cmos_index;
     let written = Written { vcpus, chips, serial, console, cmos_index, devices };
-    postcard::to_extend(&written, bytes).map_err(StateError::decode)
+    let mut bytes = bytes;
+    postcard::to_extend(&written, &mut bytes).map_err(StateError::decode)?;
+    Ok(bytes)
 }
 
 /// Decodes a state in the version 4 format.

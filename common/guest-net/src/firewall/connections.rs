@@ -119,13 +119,12 @@ impl Connections {
     }
 
     pub fn save(&self, now_s: u64) -> Vec<u8> {
-        self.entries.iter().filter(|(_, it)| now_s < it.expires_s).fold(
-            vec![FORMAT],
-            |bytes, (flow, entry)| {
-                postcard::to_extend(&(flow, Entry { expires_s: entry.expires_s - now_s, ..*entry }), bytes)
-                    .expect("a vector can grow")
-            },
-        )
+        let mut bytes = vec![FORMAT];
+        for (flow, entry) in self.entries.iter().filter(|(_, it)| now_s < it.expires_s) {
+            postcard::to_extend(&(flow, Entry { expires_s: entry.expires_s - now_s, ..*entry }), &mut bytes)
+                .expect("a vector can grow");
+        }
+        bytes
     }
 
     pub fn load(now_s: u64, saved: &[u8]) -> Result<Self, BadState> {

@@ -75,9 +75,9 @@ fn a_level_protects_guests_by_shadow_stacks_where_their_state_is_saved() {
 #[test]
 fn features_without_later_ones_are_written_as_the_first_release_does() {
     let old = features(0, 1, 48);
-    let released = postcard::to_stdvec(&(old.words, old.address_bits)).unwrap();
-    assert_eq!(postcard::to_stdvec(&old).unwrap(), released);
-    assert!(postcard::to_stdvec(&later([1, 2], 1 << 62)).unwrap().len() > released.len());
+    let released = postcard::to_vec(&(old.words, old.address_bits)).unwrap();
+    assert_eq!(postcard::to_vec(&old).unwrap(), released);
+    assert!(postcard::to_vec(&later([1, 2], 1 << 62)).unwrap().len() > released.len());
 }
 
 #[test]

@@ -107,7 +107,7 @@ pub enum UnpackOrder {
 
 /// Sends a message, optionally with a file descriptor attached.
 pub fn send(socket: &UnixStream, message: &impl Serialize, file: Option<BorrowedFd<'_>>) -> io::Result<()> {
-    let bytes = postcard::to_stdvec(message).map_err(io::Error::other)?;
+    let bytes = postcard::to_vec(message).map_err(io::Error::other)?;
     let len = u32::try_from(bytes.len()).map_err(io::Error::other)?.to_le_bytes();
     let files: Vec<RawFd> = file.iter().map(|file| file.as_raw_fd()).collect();
     let rights = [ControlMessage::ScmRights(&files)];

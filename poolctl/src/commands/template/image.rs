@@ -169,7 +169,7 @@ fn chunks(
             let read = file
                 .and_then(|file| file.read_at(&mut data, sent).map(|len| data.truncate(len)).map(|()| file));
             let file = match read {
-                Ok(file) => Some(file).filter(|_| !data.is_empty())?,
+                Ok(file) => (!data.is_empty()).then_some(file)?,
                 Err(error) => {
                     *trouble.lock().unwrap_or_else(PoisonError::into_inner) = Some(error);
                     return None;

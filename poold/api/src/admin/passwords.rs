@@ -1,7 +1,6 @@
 //! Password hashing (Argon2id) and verification of second-factor codes (TOTP).
 
-use argon2::Argon2;
-use argon2::password_hash::{PasswordHash, PasswordHasher as _, PasswordVerifier as _, SaltString};
+use argon2::{Argon2, PasswordHash, PasswordHasher as _, PasswordVerifier as _};
 use proto::limits::api::PASSWORD_CHARS_MAX;
 use ring::hmac;
 use std::sync::LazyLock;
@@ -26,8 +25,7 @@ const STEP_S: u64 = 30;
 const STEPS_AROUND: u64 = 1;
 
 fn hash_now(password: &str, salt: [u8; 16]) -> Result<String, argon2::password_hash::Error> {
-    let salt = SaltString::encode_b64(&salt)?;
-    Ok(Argon2::default().hash_password(password.as_bytes(), &salt)?.to_string())
+    Ok(Argon2::default().hash_password_with_salt(password.as_bytes(), &salt)?.to_string())
 }
 
 /// Runs a password hash on the blocking pool, at most two at a time.

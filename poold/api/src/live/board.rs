@@ -160,7 +160,7 @@ impl Shared {
     async fn poll_hosts(&self, known: &watch::Sender<Arc<PolledData>>) {
         let mut rounds = tokio::time::interval(POLL_INTERVAL);
         rounds.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        for round in 0_u32.. {
+        for round in (0..=u32::MAX).cycle() {
             rounds.tick().await;
             let state = self.context.consensus.local();
             // Normally poll only hosts that are up. Without quorum that information is stale, so poll every member.

@@ -21,7 +21,7 @@ pub fn checksum(bytes: &[u8]) -> [u8; CHECKSUM_BYTES] {
 /// # Errors
 /// The type can't be serialised.
 pub fn seal<T: Serialize>(value: &T) -> io::Result<Vec<u8>> {
-    let mut bytes = postcard::to_stdvec(value).map_err(|error| invalid(&error))?;
+    let mut bytes = postcard::to_vec(value).map_err(|error| invalid(&error))?;
     bytes.extend(checksum(&bytes));
     Ok(bytes)
 }

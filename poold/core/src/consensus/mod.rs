@@ -94,11 +94,8 @@ use tests::runtime::now;
 /// openraft's Raft handle with the pool's types.
 pub type PoolRaft = openraft::Raft<TypeConfig>;
 
-/// Decodes the postcard payload of a `RaftService` message.
-fn payload<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, postcard::Error> {
-    match postcard::take_from_bytes(bytes)? {
-        (value, []) => Ok(value),
-        // Reject trailing bytes: they come from a newer release, whose message this release can't fully understand.
-        _ => Err(postcard::Error::DeserializeBadEncoding),
-    }
+/// Decodes the postcard payload of a `RaftService` message. Trailing bytes are an error: they come from a newer release,
+/// whose message this release can't fully understand.
+fn payload<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, impl std::error::Error + use<T>> {
+    postcard::from_bytes_exact(bytes)
 }

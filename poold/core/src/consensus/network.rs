@@ -72,7 +72,7 @@ pub struct Peer {
 
 impl Electorate for HostClients {
     async fn would_vote(&self, voter: u64, address: &str, request: PreVote) -> Option<bool> {
-        let message = &RaftMessage { target: voter, payload: postcard::to_stdvec(&request).ok()? };
+        let message = &RaftMessage { target: voter, payload: postcard::to_vec(&request).ok()? };
         let call = |channel| async move { raft_client(channel).pre_vote(message.clone()).await };
         let reply = self.on_any_link(HostId(voter), address, call).await;
         // Hosts of release 0.1 don't implement pre-vote; count them as granting it, and let the real vote decide.
@@ -85,7 +85,7 @@ impl Electorate for HostClients {
     }
 
     async fn can_lead(&self, voter: u64, address: &str, request: CanLead) -> bool {
-        let Ok(bytes) = postcard::to_stdvec(&request) else { return false };
+        let Ok(bytes) = postcard::to_vec(&request) else { return false };
         let message = &RaftMessage { target: voter, payload: bytes };
         let call = |channel| async move { raft_client(channel).can_lead(message.clone()).await };
         let reply = self.on_any_link(HostId(voter), address, call).await;
@@ -97,11 +97,11 @@ type RpcResult<T, E = RaftError<u64>> = Result<T, RPCError<u64, BasicNode, E>>;
 
 impl Peer {
     fn message<T: Serialize>(&self, value: &T) -> Result<RaftMessage, NetworkError> {
-        let bytes = postcard::to_stdvec(value).map_err(|error| NetworkError::new(&error))?;
+        let bytes = postcard::to_vec(value).map_err(|error| NetworkError::new(&error))?;
         Ok(RaftMessage { target: self.target, payload: bytes })
     }
 
-    fn answer<T: DeserializeOwned>(
+    fn answer<T: DeserializeOwned + 'static>(
         &self,
         reply: Result<Response<RaftMessage>, Status>,
     ) -> Result<T, Box<RPCError<u64, BasicNode, RaftError<u64>>>> {
@@ -118,6 +118,7 @@ impl Peer {
         RPCError::Unreachable(Unreachable::new(error))
     }
 
+    #[expect(clippy::result_large_err, reason = "openraft defines the error")]
     async fn send_snapshot(
         &self,
         vote: Vote<u64>,

@@ -171,7 +171,7 @@ impl Consensus {
     async fn forward(&self, entry: &Entry, leader: HostId) -> Result<Attempt, ProposeError> {
         let Ok(mut client) = self.clients().raft(leader) else { return Ok(Attempt::NotProposed) };
         let bytes =
-            postcard::to_stdvec(entry).map_err(|error| ProposeError::Invalid { cause: error.to_string() })?;
+            postcard::to_vec(entry).map_err(|error| ProposeError::Invalid { cause: error.to_string() })?;
         match client.propose(RaftMessage { target: leader.0, payload: bytes }).await {
             Ok(reply) => match payload::<ForwardedAnswer>(&reply.into_inner().payload) {
                 Ok(ForwardedAnswer::Applied(index, result)) => Ok(Attempt::Answered(index, result)),

@@ -47,7 +47,7 @@ impl RaftApi {
     }
 
     fn reply<T: Serialize>(value: &T) -> Result<Response<RaftMessage>, Status> {
-        let payload = postcard::to_stdvec(value).map_err(|error| Status::internal(error.to_string()))?;
+        let payload = postcard::to_vec(value).map_err(|error| Status::internal(error.to_string()))?;
         Ok(Response::new(RaftMessage { target: 0, payload }))
     }
 }

@@ -98,6 +98,7 @@ impl LeaderHealth {
     }
 
     /// Passes the durable part of an append request to `send`, unless the leader is stepping down.
+    #[expect(clippy::result_large_err, reason = "openraft defines the error")]
     pub async fn append<F: Future<Output = AppendResult>>(
         &self,
         target: u64,

@@ -8,7 +8,7 @@
 //! once, and its caller gets an answer.
 
 use futures::future::{BoxFuture, Either};
-use rand::Rng as _;
+use rand::RngExt as _;
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, LazyLock};

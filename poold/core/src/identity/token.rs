@@ -45,7 +45,7 @@ impl JoinToken {
     /// Encodes the token as the string that the operator copies.
     #[must_use]
     pub fn encode(&self) -> String {
-        let mut bytes = postcard::to_stdvec(self).expect("strings and bytes can always be written");
+        let mut bytes = postcard::to_vec(self).expect("strings and bytes can always be written");
         let sum = blake3::hash(&bytes);
         bytes.extend_from_slice(&sum.as_bytes()[..CHECKSUM_BYTES]);
         let mut text = PREFIX.to_owned();

@@ -32,7 +32,7 @@ const SCAN_CONCURRENCY: usize = 4;
 impl Targets {
     /// Probes and scans the targets periodically, and never returns.
     pub(super) async fn monitor(&self) {
-        for round in 0.. {
+        for round in 0..=u64::MAX {
             let state = self.context.consensus.local();
             join_all(state.backup_targets.values().map(|target| self.inspect(target, round))).await;
             drop(state);

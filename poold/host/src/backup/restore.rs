@@ -131,8 +131,8 @@ impl Restore<'_, '_> {
             disks.push(disk);
         }
         let vm = if options.folder.is_none() { Some(Box::new(self.vm(&disks).await?)) } else { None };
-        let details = Some(Box::new(self.details.clone()))
-            .filter(|_| self.job.state().has_feature(Feature::CompleteRestores));
+        let details =
+            self.job.state().has_feature(Feature::CompleteRestores).then(|| Box::new(self.details.clone()));
         self.job
             .report(BackupCommand::Restored {
                 attempt: self.job.record.current(),

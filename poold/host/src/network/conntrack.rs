@@ -2,9 +2,7 @@
 
 use nix::sys::socket::{AddressFamily, SockFlag, SockProtocol, SockType, socket};
 use proto::traffic::UDP;
-use rtnetlink::packet_core::{
-    NLM_F_DUMP, NLM_F_REQUEST, NLMSG_DONE, NLMSG_ERROR, NetlinkBuffer, NlasIterator,
-};
+use rtnetlink::packet_core::{NLM_F_DUMP, NLM_F_REQUEST, NetlinkBuffer, NlasIterator};
 use std::fs::File;
 use std::io::{self, Read as _, Write as _};
 use std::net::SocketAddrV4;
@@ -40,9 +38,9 @@ pub fn delete_udp(is_stale: impl Fn(Tuple, Tuple) -> bool) -> io::Result<()> {
         let len = dump.read(&mut buffer)?;
         let mut rest = &buffer[..len];
         while !rest.is_empty() {
-            let message = NetlinkBuffer::new_checked(rest).map_err(io::Error::other)?;
+            let message = NetlinkBuffer::new(rest).map_err(io::Error::other)?;
             let entry = message.payload();
-            if matches!(message.message_type(), NLMSG_DONE | NLMSG_ERROR) {
+            if matches!(message.message_type().into(), libc::NLMSG_DONE | libc::NLMSG_ERROR) {
                 let code = entry.first_chunk().copied().map_or(0, i32::from_ne_bytes);
                 return if code < 0 { Err(io::Error::from_raw_os_error(-code)) } else { Ok(()) };
             }
@@ -63,8 +61,10 @@ fn open() -> io::Result<File> {
 }
 
 fn request(mut socket: &File, kind: u16, flags: u16, payload: &[u8]) -> io::Result<()> {
-    let mut message = NetlinkBuffer::new([&[0; size_of::<libc::nlmsghdr>()], payload].concat());
-    message.set_length((size_of::<libc::nlmsghdr>() + payload.len()) as u32);
+    let mut bytes = [&[0; size_of::<libc::nlmsghdr>()], payload].concat();
+    let length = (bytes.len() as u32).to_ne_bytes();
+    bytes[..length.len()].copy_from_slice(&length);
+    let mut message = NetlinkBuffer::new(bytes).map_err(io::Error::other)?;
     message.set_message_type(kind);
     message.set_flags(NLM_F_REQUEST | flags);
     socket.write_all(&message.into_inner())
@@ -84,5 +84,5 @@ fn udp_tuple(entry: &[u8], direction: u16) -> Option<Tuple> {
 /// Returns the value of a nested attribute.
 fn value<const N: usize>(attributes: &[u8], path: &[u16]) -> Option<[u8; N]> {
     let Some((kind, inner)) = path.split_first() else { return attributes.try_into().ok() };
-    value(NlasIterator::new(attributes).map_while(Result::ok).find(|it| it.kind() == *kind)?.value(), inner)
+    value(NlasIterator::new(attributes).ok()?.find(|it| it.kind() == *kind)?.value(), inner)
 }

@@ -4,27 +4,29 @@ use super::link::{Link, LinkOwner, Route, Vlan};
 use super::plan::{DesiredNetworks, LinkPlan, Step, plan};
 use futures::TryStreamExt as _;
 use proto::MacAddress;
+use rtnetlink::packet_route::AddressFamily;
 use rtnetlink::packet_route::address::{AddressAttribute, AddressHeaderFlags, AddressMessage};
 use rtnetlink::packet_route::link::{
     AfSpecInet, AfSpecInet6, AfSpecUnspec, InfoBridge, InfoData, InfoKind, InfoVlan, LinkAttribute,
     LinkFlags, LinkInfo, LinkMessage,
 };
 use rtnetlink::packet_route::route::{
-    RouteAddress, RouteAttribute, RouteHeader, RouteMessage, RouteProtocol, RouteType,
+    RouteAddress, RouteAttribute, RouteHeader, RouteMessage, RouteNextHopAttribute, RouteProtocol, RouteType,
 };
-use rtnetlink::{
-    AddressMessageBuilder, Handle, LinkBridge, LinkUnspec, LinkVlan, RouteMessageBuilder, new_connection,
-};
+use rtnetlink::{AddressMessageBuilder, Handle, LinkBridge, LinkUnspec, LinkVlan, new_connection};
 use std::{
     collections::HashMap,
     io,
-    net::{IpAddr, Ipv4Addr, Ipv6Addr},
+    net::{IpAddr, Ipv4Addr},
 };
-use tokio::task::JoinHandle;
+use tokio::task::AbortHandle;
 
 /// Maximum number of consecutive passes that reconcile the kernel's network links. A bridge needs several (create,
 /// find, configure); needing more means that another program is undoing the changes.
 const PASSES_MAX: usize = 6;
+
+/// Maximum number of attempts to list the links while they change.
+const DUMPS_MAX: usize = 50;
 
 /// Failure of an rtnetlink or sysctl operation.
 #[derive(Debug, thiserror::Error)]
@@ -65,7 +67,7 @@ fn refused(action: &'static str) -> impl FnOnce(rtnetlink::Error) -> KernelError
 /// A short-lived rtnetlink connection.
 pub struct Kernel {
     handle: Handle,
-    connection: JoinHandle<()>,
+    connection: AbortHandle,
 }
 
 impl Kernel {
@@ -75,7 +77,7 @@ impl Kernel {
     /// Fails if the socket can't be opened.
     pub fn connect() -> Result<Self, KernelError> {
         let (connection, handle, _) = new_connection()?;
-        Ok(Self { handle, connection: tokio::spawn(connection) })
+        Ok(Self { handle, connection: tokio::spawn(connection).abort_handle() })
     }
 
     /// Lists all links with their addresses, routes and gateways.
@@ -83,11 +85,23 @@ impl Kernel {
     /// # Errors
     /// Fails if the kernel refuses a dump request.
     pub async fn links(&self) -> Result<Vec<Link>, KernelError> {
+        // The kernel marks a dump as incomplete if a link changes meanwhile, as when another VM starts.
+        for _ in 1..DUMPS_MAX {
+            match self.dump_links().await {
+                Err(KernelError::Refused { source, .. })
+                    if matches!(*source, rtnetlink::Error::IncompleteDump) => {}
+                result => return result,
+            }
+        }
+        self.dump_links().await
+    }
+
+    async fn dump_links(&self) -> Result<Vec<Link>, KernelError> {
         let messages: Vec<LinkMessage> =
-            self.handle.link().get().execute().try_collect().await.map_err(refused("list its links"))?;
+            self.handle.link().dump().execute().try_collect().await.map_err(refused("list its links"))?;
         let mut links: HashMap<u32, Link> =
             messages.iter().map(link).map(|link| (link.index, link)).collect();
-        let mut found = std::pin::pin!(self.handle.address().get().execute());
+        let mut found = std::pin::pin!(self.handle.address().dump().execute());
         while let Some(message) = found.try_next().await.map_err(refused("list its addresses"))? {
             let Some(link) = links.get_mut(&message.header.index) else { continue };
             match address(&message) {
@@ -96,10 +110,8 @@ impl Kernel {
                 None => {}
             }
         }
-        for query in
-            [RouteMessageBuilder::<Ipv4Addr>::new().build(), RouteMessageBuilder::<Ipv6Addr>::new().build()]
-        {
-            let mut found = std::pin::pin!(self.handle.route().get(query).execute());
+        for family in [AddressFamily::Inet, AddressFamily::Inet6] {
+            let mut found = std::pin::pin!(self.handle.route().dump().match_family(family).execute());
             while let Some(message) = found.try_next().await.map_err(refused("list its routes"))? {
                 note_route(&mut links, &message);
             }
@@ -159,7 +171,7 @@ impl Kernel {
                 links.add(vlan).execute().await.map_err(refused("create a VLAN"))
             }
             Step::Mark { link, alias } => {
-                let marked = LinkUnspec::new_with_index(*link).alias(alias.clone()).build();
+                let marked = LinkUnspec::new_with_ifindex(*link).alias(alias.clone()).build();
                 links.set(marked).execute().await.map_err(refused("mark a link"))
             }
             Step::Isolate { name, .. } => {
@@ -171,28 +183,30 @@ impl Kernel {
             }
             Step::DisableIpv6 { name } => sysctl("ipv6", name, "disable_ipv6", "1"),
             Step::SetUpTap { link, address, mtu, .. } => {
-                let tap = LinkUnspec::new_with_index(*link).address(address.0.to_vec()).mtu(*mtu).build();
+                let tap = LinkUnspec::new_with_ifindex(*link).address(address.0.to_vec()).mtu(*mtu).build();
                 links.set(tap).execute().await.map_err(refused("set a tap's address and MTU"))
             }
             Step::Enslave { link, bridge, .. } => {
-                let port = LinkUnspec::new_with_index(*link).controller(*bridge).build();
+                let port = LinkUnspec::new_with_ifindex(*link).controller(*bridge).build();
                 links.set(port).execute().await.map_err(refused("attach a link to its bridge"))
             }
             Step::Up { link } => {
-                let up = LinkUnspec::new_with_index(*link).up().build();
+                let up = LinkUnspec::new_with_ifindex(*link).up().build();
                 links.set(up).execute().await.map_err(refused("set a link up"))
             }
             Step::AddAddress { link, address, prefix_len, .. } => {
-                let add = self.handle.address().add(*link, IpAddr::V4(*address), *prefix_len);
+                let add = self.handle.address().add_ip(*link, IpAddr::V4(*address), *prefix_len);
                 add.execute().await.map_err(refused("add an address to a bridge"))
             }
             Step::RemoveAddress { link, address, prefix_len } => {
                 let address =
-                    AddressMessageBuilder::<Ipv4Addr>::new().index(*link).address(*address, *prefix_len);
+                    AddressMessageBuilder::<Ipv4Addr>::new().ifindex(*link).address(*address, *prefix_len);
                 let remove = self.handle.address().del(address.build());
                 remove.execute().await.map_err(refused("remove an address from a bridge"))
             }
-            Step::Remove { link } => links.del(*link).execute().await.map_err(refused("remove a link")),
+            Step::Remove { link } => {
+                links.del_ifindex(*link).execute().await.map_err(refused("remove a link"))
+            }
         }
     }
 }
@@ -281,15 +295,20 @@ fn note_route(links: &mut HashMap<u32, Link>, message: &RouteMessage) {
         _ => None,
     };
     let (mut ways, mut to) = (Vec::new(), None);
-    let gateway = |attributes: &[RouteAttribute]| {
-        attributes.iter().find_map(|it| if let RouteAttribute::Gateway(by) = it { ip(by) } else { None })
-    };
+    let gateway = message
+        .attributes
+        .iter()
+        .find_map(|it| if let RouteAttribute::Gateway(by) = it { ip(by) } else { None });
+    let of_hop =
+        |it: &RouteNextHopAttribute| if let RouteNextHopAttribute::Gateway(by) = it { ip(by) } else { None };
     for attribute in &message.attributes {
         match attribute {
             RouteAttribute::Destination(address) => to = ip(address),
-            RouteAttribute::Oif(index) => ways.push((*index, gateway(&message.attributes))),
+            RouteAttribute::Oif(index) => ways.push((*index, gateway)),
             RouteAttribute::MultiPath(hops) => {
-                ways.extend(hops.iter().map(|hop| (hop.interface_index, gateway(&hop.attributes))));
+                ways.extend(
+                    hops.iter().map(|hop| (hop.interface_index, hop.attributes.iter().find_map(of_hop))),
+                );
             }
             _ => {}
         }

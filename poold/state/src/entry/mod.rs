@@ -29,6 +29,7 @@ use serde::{
     de::{Error as _, SeqAccess, Visitor},
     ser::{Error as _, SerializeTuple as _},
 };
+use std::convert::Infallible;
 use std::{borrow::Cow, fmt};
 use types::limits::RAFT_ENTRY_BYTES_MAX;
 
@@ -87,9 +88,12 @@ pub enum EntryError {
     /// Trailing bytes follow the entry: a newer version wrote data that this version doesn't understand.
     #[error("the entry has {bytes} trailing bytes that this version does not understand")]
     TooLong { bytes: usize },
-    /// This version of poold can't serialise or deserialise the Raft log entry.
-    #[error("the entry can't be read or written")]
-    Codec(#[source] postcard::Error),
+    /// This version of poold can't serialise the Raft log entry.
+    #[error("the entry can't be written")]
+    Encode(#[from] postcard::SerializerError<Infallible, Infallible>),
+    /// This version of poold can't deserialise the Raft log entry.
+    #[error("the entry can't be read")]
+    Decode(#[from] postcard::DeserializerError<postcard::UnexpectedEnd, Infallible>),
 }
 
 impl Entry {
@@ -106,7 +110,7 @@ impl Entry {
         if self.principal.len() > PRINCIPAL_BYTES_MAX {
             return Err(EntryError::PrincipalLength { bytes: self.principal.len() });
         }
-        let bytes = postcard::to_stdvec(self).map_err(EntryError::Codec)?;
+        let bytes = postcard::to_vec(self)?;
         if bytes.len() > RAFT_ENTRY_BYTES_MAX {
             return Err(EntryError::TooLarge { bytes: bytes.len() });
         }
@@ -121,7 +125,7 @@ impl Entry {
         if bytes.len() > RAFT_ENTRY_BYTES_MAX {
             return Err(EntryError::TooLarge { bytes: bytes.len() });
         }
-        match postcard::take_from_bytes(bytes).map_err(EntryError::Codec)? {
+        match postcard::take_from_bytes(bytes)? {
             (entry, []) => Ok(entry),
             (_, rest) => Err(EntryError::TooLong { bytes: rest.len() }),
         }
@@ -246,7 +250,7 @@ impl Command {
     /// Returns the BLAKE3 hash of the command in `form`, or `None` if the command is too new for that form.
     fn hash_in(&self, form: EntryForm) -> Option<[u8; 32]> {
         let bytes = match form {
-            EntryForm::Positions => postcard::to_stdvec(&released::Level4Command::of(self).ok()?).ok()?,
+            EntryForm::Positions => postcard::to_vec(&released::Level4Command::of(self).ok()?).ok()?,
             EntryForm::Names => named_bytes(self).ok()?,
         };
         Some(*blake3::hash(&bytes).as_bytes())

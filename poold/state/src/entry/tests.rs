@@ -74,7 +74,7 @@ fn refusals_are_sent_as_released_hosts_read_them() {
     {
         let refusal: Rejection =
             postcard::from_bytes(&bytes).unwrap_or_else(|error| panic!("{name}: {error}"));
-        assert_eq!(postcard::to_stdvec(&refusal).unwrap(), bytes, "{name}");
+        assert_eq!(postcard::to_vec(&refusal).unwrap(), bytes, "{name}");
         assert_eq!(refusal.reason_code(), reason, "{name}: programs rely on it");
     }
 }
@@ -82,7 +82,7 @@ fn refusals_are_sent_as_released_hosts_read_them() {
 /// Checks that the enum values in `words` serialise as variant indices 0, 1, 2 and so on.
 fn come_first<T: Serialize + std::fmt::Debug>(words: &[T]) {
     for (place, word) in (0_u8..).zip(words) {
-        assert_eq!(postcard::to_stdvec(word).unwrap(), [place], "{word:?}");
+        assert_eq!(postcard::to_vec(word).unwrap(), [place], "{word:?}");
     }
 }
 

@@ -131,7 +131,7 @@ impl Storm {
             command,
         };
         self.entries += 1;
-        self.entry_bytes += postcard::to_stdvec(&entry).expect("it is plain data").len();
+        self.entry_bytes += postcard::to_vec(&entry).expect("it is plain data").len();
         self.state.apply(index, &entry).ok()
     }
 

@@ -75,7 +75,7 @@ impl Workload for VolumeProcess {
         let io_gate = Arc::new(IoGate::default());
         let gate: SharedGate<IoGate> = Arc::new(Mutex::new(RunGate::new([Hold::Lease])));
         let failed = |cause: String| Refusal::Failed { action: "Configure", cause };
-        fence::lock(&gate).install(io_gate.clone()).map_err(|never| failed(never.to_string()))?;
+        let Ok(()) = fence::lock(&gate).install(io_gate.clone());
         let fence = Fence::spawn(LeaseGuard::new(spec.fence_exit_ns), gate);
         let fence = fence.map_err(|error| failed(error.to_string()))?;
         io_gate.set_lease_deadline(fence.deadline());

@@ -87,7 +87,7 @@ impl ServerIdentity {
     /// Returns the certificate and signing key for TLS handshakes.
     pub(super) fn certified(&self) -> io::Result<Arc<CertifiedKey>> {
         let key = PrivateKeyDer::from_pem_slice(self.key_pem.as_bytes()).map_err(io::Error::other)?;
-        let certified = CertifiedKey::from_der(vec![self.cert.clone()], key, &ring::default_provider());
+        let certified = CertifiedKey::from_der(vec![self.cert.clone()], key, &ring_provider());
         certified.map(Arc::new).map_err(io::Error::other)
     }
 }
@@ -99,7 +99,7 @@ pub(super) fn listen(
     certificates: Arc<dyn ResolvesServerCert>,
     tasks: &TaskTracker,
 ) -> io::Result<Endpoint> {
-    let mut tls = rustls::ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
+    let mut tls = rustls::ServerConfig::builder_with_provider(Arc::new(ring_provider()))
         .with_protocol_versions(&[&rustls::version::TLS13])
         .map_err(io::Error::other)?
         .with_no_client_auth()
@@ -125,11 +125,19 @@ pub(crate) fn fingerprint_of_pem(pem: &[u8]) -> Option<CertificateFingerprint> {
     Some(fingerprint(&CertificateDer::from_pem_slice(pem).ok()?))
 }
 
+#[expect(
+    deprecated,
+    reason = "ring has no post-quantum key exchange, but is the library of all our cryptography"
+)]
+fn ring_provider() -> CryptoProvider {
+    ring::default_provider()
+}
+
 /// Returns a crypto provider that prefers AES-128; all servers support it. Each block is encrypted once
 /// per remote replica, and AES-256 needs 40% more rounds.
 #[must_use]
 pub fn crypto_provider() -> CryptoProvider {
-    let mut provider = ring::default_provider();
+    let mut provider = ring_provider();
     provider.cipher_suites.sort_by_key(|suite| suite.suite() != CipherSuite::TLS13_AES_128_GCM_SHA256);
     provider
 }
@@ -180,7 +188,7 @@ impl ClientEndpoint {
         name: &str,
     ) -> Result<quinn::Connection, QuicError> {
         let failed = |cause: String| QuicError { address, cause };
-        let algorithms = ring::default_provider().signature_verification_algorithms;
+        let algorithms = ring_provider().signature_verification_algorithms;
         let mut tls = rustls::ClientConfig::builder_with_provider(Arc::new(crypto_provider()))
             .with_protocol_versions(&[&rustls::version::TLS13])
             .map_err(|error| failed(error.to_string()))?

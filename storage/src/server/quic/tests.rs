@@ -38,7 +38,7 @@ fn server() -> (Endpoint, ServerIdentity) {
 fn a_client_wants_the_shorter_key_and_takes_others() {
     let suites = crypto_provider().cipher_suites;
     assert_eq!(suites[0].suite(), CipherSuite::TLS13_AES_128_GCM_SHA256);
-    assert_eq!(suites.len(), ring::default_provider().cipher_suites.len());
+    assert_eq!(suites.len(), ring_provider().cipher_suites.len());
 }
 
 #[tokio::test]

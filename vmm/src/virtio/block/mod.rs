@@ -343,7 +343,7 @@ impl Requester for BlockDevice {
 
     fn spare(&self) -> Option<Spare> {
         let take = |free: u32| free.checked_sub(1);
-        let taken = self.shared.spare.fetch_update(Ordering::SeqCst, Ordering::SeqCst, take);
+        let taken = self.shared.spare.try_update(Ordering::SeqCst, Ordering::SeqCst, take);
         taken.ok().map(|_| Spare(self.shared.clone()))
     }
 

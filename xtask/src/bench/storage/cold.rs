@@ -32,7 +32,7 @@ fn prepare(pool: &Pool, segments: u64) -> Result<fio::Target> {
     let cold = 1000..1000 + segments;
     edit_checkpoint(pool, |body| {
         let ((end, _), rest) = postcard::take_from_bytes::<Head>(body)?;
-        Ok([&postcard::to_stdvec(&(end, cold.end))?, rest].concat())
+        Ok([&postcard::to_vec(&(end, cold.end))?, rest].concat())
     })?;
     // A snapshot moves the end of the log past the cold segments, and adds no live block.
     pool.create_volume("empty", "1MiB", 1)?;
@@ -43,7 +43,7 @@ fn prepare(pool: &Pool, segments: u64) -> Result<fio::Target> {
             fs::File::create(pool.host(0).data_dir().join(format!("store/segments/{segment:016x}.seg")))?;
         }
         let live: Vec<_> = cold.map(|segment| (segment, SEGMENT_BLOCKS)).collect();
-        Ok([&body[..body.len() - 1], &postcard::to_stdvec(&live)?].concat())
+        Ok([&body[..body.len() - 1], &postcard::to_vec(&live)?].concat())
     })?;
     let target = aged::export(pool, VOLUME_MIB)?;
     fio::fill(&target, VOLUME_MIB << 20)?;

@@ -205,11 +205,7 @@ impl HostClients {
             state.members().filter(|host| host.is_up() && ![target, self.shared.me].contains(&host.id));
         let client =
             |id| Some((id, raft_client(Self::connect(id, &self.address(id).ok()?, &identity).ok()?)));
-        others
-            .choose_multiple(&mut rand::rng(), RELAYS_MAX)
-            .iter()
-            .filter_map(|host| client(host.id))
-            .collect()
+        others.sample(&mut rand::rng(), RELAYS_MAX).iter().filter_map(|host| client(host.id)).collect()
     }
 
     fn endpoint(host: HostId, address: &str, identity: &HostIdentity) -> Result<Endpoint, ClientError> {

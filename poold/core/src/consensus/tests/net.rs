@@ -18,7 +18,7 @@ use openraft::raft::{
 };
 use openraft::{BasicNode, OptionalSend, Snapshot, Vote};
 use pool_state::{PoolState, Timing};
-use rand::Rng as _;
+use rand::RngExt as _;
 use sim_core::random::Random;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
@@ -158,6 +158,7 @@ struct NoAnswer;
 
 impl Peer {
     /// Simulates a request and its response, either of which may be lost.
+    #[expect(clippy::result_large_err, reason = "openraft defines the error")]
     async fn ask<T, F: Future<Output = Result<T, RaftError<u64>>>>(
         &self,
         call: impl FnOnce(Node) -> F,

@@ -13,7 +13,7 @@
 
 use futures::future::LocalBoxFuture;
 use openraft::{AsyncRuntime, OptionalSend, TokioRuntime};
-use rand::RngCore as _;
+use rand::Rng as _;
 use sim_core::agenda::{Agenda, Ticket};
 use sim_core::random::Random;
 use std::cell::{Cell, RefCell};

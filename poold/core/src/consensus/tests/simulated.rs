@@ -29,7 +29,7 @@ use pool_state::command::{CreateGroup, GroupCommand, HostFacts, InitPool, PoolCo
 use pool_state::state::{GroupRule, GroupStrength};
 use pool_state::{Command, Entry, EntryForm, PoolState, Seed, Timing, features};
 use proto::ByteCount;
-use rand::Rng as _;
+use rand::RngExt as _;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;

@@ -43,7 +43,7 @@ struct Eager {
 impl Messages for Eager {
     fn send(&self, _: Cause) {
         let next = |left: u16| left.checked_sub(1);
-        if self.left.fetch_update(Ordering::SeqCst, Ordering::SeqCst, next).is_ok() {
+        if self.left.try_update(Ordering::SeqCst, Ordering::SeqCst, next).is_ok() {
             let index = GuestAddress(AVAILABLE + 2);
             let asked: u16 = self.ram.read_obj(index).unwrap();
             self.ram.write_obj(asked + 1, index).unwrap();

@@ -1,7 +1,7 @@
 //! The VNC protocol RFB (RFC 6143): authentication of a local viewer, and a minimal client for keys and screenshots.
 
 use super::{keys::Combination, picture::Picture};
-use des::cipher::{BlockEncrypt as _, KeyInit as _};
+use des::cipher::{BlockCipherEncrypt as _, KeyInit as _};
 use std::{io, time::Duration};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, DuplexStream};
 use tokio::time::{sleep, timeout};

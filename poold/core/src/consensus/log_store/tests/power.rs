@@ -2,7 +2,7 @@
 
 use super::*;
 use openraft::storage::RaftLogStorageExt as _;
-use rand::Rng as _;
+use rand::RngExt as _;
 use sim_core::random::Random;
 
 const BLOCK_BYTES: usize = 4096;

@@ -312,7 +312,7 @@ fn an_entry_survives_its_encoding_and_is_bounded() {
     let entry = pool.entry(init_pool());
     let bytes = entry.encode().expect("it is small");
     assert_eq!(Entry::decode(&bytes), Ok(entry.clone()));
-    assert!(matches!(Entry::decode(&bytes[..9]), Err(EntryError::Codec(_))));
+    assert!(matches!(Entry::decode(&bytes[..9]), Err(EntryError::Decode(_))));
 
     let cmdline = "x".repeat(types::limits::RAFT_ENTRY_BYTES_MAX);
     let large = pool.entry(pool.create_vm_with("web", |spec| spec.cmdline = cmdline));
@@ -328,7 +328,7 @@ fn an_entry_survives_its_encoding_and_is_bounded() {
         migration: MigrationId(4),
         last_sequences,
     }));
-    assert!(matches!(endless.check(), Err(EntryError::Codec(_))));
+    assert!(matches!(endless.check(), Err(EntryError::Decode(_))));
 }
 
 #[test]
