@@ -126,7 +126,8 @@ pub fn workspace_dir() -> PathBuf {
 pub fn target_dir() -> Result<PathBuf> {
     let own = std::env::current_exe().context("find the running program")?;
     let folder = own.parent().context("the running program has a folder")?;
-    let dir = if folder.ends_with("deps") { folder.parent().unwrap_or(folder) } else { folder };
+    // Cargo puts a test program into `build/CRATE/HASH/out`.
+    let dir = folder.ancestors().nth(4).filter(|_| folder.ends_with("out")).unwrap_or(folder);
     Ok(dir.to_owned())
 }
 

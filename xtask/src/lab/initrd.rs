@@ -203,7 +203,7 @@ impl Contents<'_> {
     /// Returns each program to pack, with its directory in the initramfs.
     fn programs(&self) -> Result<Vec<(String, Program)>> {
         let built = Programs::build(self.profile, self.scenarios)?;
-        let tests = format!("{BUILT}/deps");
+        let tests = format!("{BUILT}/build/tests/lab/out");
         let mut all = vec![
             (tests.clone(), built.get(Kind::Test, "vmm-machine")?),
             ("lab/bin".to_owned(), built.get(Kind::Program, "test-runner")?),

@@ -103,7 +103,7 @@ pub static SCENARIOS: [Scenario; 29] = [
     Scenario {
         name: "machine",
         about: "the VMM's tests, with the probe guest on the lab's KVM",
-        script: "exec /lab/bin/test-runner /lab/target/debug/deps/vmm-machine --test-threads 2 --skip malice",
+        script: "exec /lab/bin/test-runner /lab/target/debug/build/tests/lab/out/vmm-machine --test-threads 2 --skip malice",
         ..SCENARIO
     },
     Scenario {
@@ -204,7 +204,7 @@ pub static SCENARIOS: [Scenario; 29] = [
         seconds: 900,
         group: Some(Group::Hosts),
         needs: &[Need::Pool, Need::Tests, Need::Overlay],
-        script: "exec /lab/bin/test-runner /lab/target/debug/deps/tests-with_vms --nocapture --test-threads 1 private::streams",
+        script: "exec /lab/bin/test-runner /lab/target/debug/build/tests/lab/out/tests-with_vms --nocapture --test-threads 1 private::streams",
     },
     Scenario {
         name: "tunnels",
@@ -212,7 +212,7 @@ pub static SCENARIOS: [Scenario; 29] = [
         seconds: 900,
         group: Some(Group::Hosts),
         needs: &[Need::Pool, Need::Tests, Need::Overlay],
-        script: "exec /lab/bin/test-runner /lab/target/debug/deps/tests-with_vms --nocapture --test-threads 1 --include-ignored private::tunnels",
+        script: "exec /lab/bin/test-runner /lab/target/debug/build/tests/lab/out/tests-with_vms --nocapture --test-threads 1 --include-ignored private::tunnels",
     },
     Scenario {
         name: "network-bench",

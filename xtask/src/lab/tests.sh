@@ -2,7 +2,7 @@
 # Runs the named test programs that need KVM, or all of them, in sequence. Continues after a failure, and fails at the
 # end if any program failed. The tests of q35 VMs are skipped: they use an emulated CPU, and need QEMU.
 failed=
-cd /lab/target/debug/deps
+cd /lab/target/debug/build/tests/lab/out
 for program in ${@:-*}; do
     echo "LAB tests of $program"
     began=$(cut -d. -f1 /proc/uptime)
