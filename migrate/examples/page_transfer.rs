@@ -9,7 +9,7 @@ use anyhow::{Result, bail, ensure};
 use bytes::Bytes;
 use migrate::{
     Identity, PAGE_BYTES, PageBitmap, PauseMode, PausedVm, Rehash, SourceConfig, SourcePhase, SourceTask,
-    SourceVm, TargetConfig, TargetTask, TargetVm, TrackedSince, VmError, wire::WireVersion,
+    SourceVm, TargetConfig, TargetTask, TargetVm, TrackedSince, VmError,
 };
 use std::{
     collections::BTreeMap,
@@ -93,7 +93,7 @@ impl SourceVm for IdleGuest {
         }
         Ok(PausedVm::default())
     }
-    fn save_state(&self, _: WireVersion) -> Result<Vec<u8>, VmError> {
+    fn save_state(&self) -> Result<Vec<u8>, VmError> {
         Ok(vec![1])
     }
     fn resume(&self) -> Result<(), VmError> {

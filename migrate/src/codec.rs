@@ -13,7 +13,7 @@
 //! the former to start compression. The format is chosen for each batch, so zstd uses only the time that the sender
 //! would otherwise wait, and the link stays full.
 
-use crate::{compression::Compression, wire::WireVersion};
+use crate::compression::Compression;
 use std::time::Duration;
 
 /// Number of page batches per throughput measurement window (2 MiB in total): enough to smooth out scheduling noise,
@@ -104,13 +104,10 @@ pub struct CodecChoice {
     next_hold: u32,
     /// Estimated rate of the link in bytes per second, from the windows in which it was the limit.
     link_rate: Option<f64>,
-    target_has_zstd: bool,
 }
 
-impl CodecChoice {
-    /// Starts with raw pages, for a target that speaks `version`.
-    #[must_use]
-    pub fn new(version: WireVersion) -> Self {
+impl Default for CodecChoice {
+    fn default() -> Self {
         Self {
             codec: Codec::Raw,
             window: BatchTiming::default(),
@@ -118,10 +115,11 @@ impl CodecChoice {
             hold_windows: 0,
             next_hold: TRIAL_WINDOWS,
             link_rate: None,
-            target_has_zstd: version >= WireVersion::V6,
         }
     }
+}
 
+impl CodecChoice {
     /// Returns the compression codec to use for the next run of pages.
     #[must_use]
     pub fn codec(&self) -> Codec {
@@ -146,7 +144,7 @@ impl CodecChoice {
         }
         if self.codec != Codec::Raw {
             let has_time = self.is_link_slow() && batch.is_link_limited();
-            self.codec = if has_time && self.target_has_zstd { Codec::Zstd } else { Codec::Lz4 };
+            self.codec = if has_time { Codec::Zstd } else { Codec::Lz4 };
         }
     }
 
@@ -234,7 +232,7 @@ mod tests {
     }
 
     fn newest() -> CodecChoice {
-        CodecChoice::new(WireVersion::NEWEST)
+        CodecChoice::default()
     }
 
     #[test]
@@ -242,13 +240,6 @@ mod tests {
         assert_eq!(send(&mut newest(), 25.0 * GBIT, FILES), [1000, 0, 0]);
         assert!(send(&mut newest(), 2.5 * GBIT, FILES)[1] > 980);
         assert!(send(&mut newest(), GBIT, FILES)[2] > 980);
-    }
-
-    #[test]
-    fn a_target_of_an_earlier_release_gets_no_zstd() {
-        for version in [WireVersion::V4, WireVersion::V5] {
-            assert_eq!(send(&mut CodecChoice::new(version), GBIT, FILES), [8, 992, 0]);
-        }
     }
 
     #[test]

@@ -2,11 +2,11 @@
 //! changed pages.
 //!
 //! ```text
-//! u32 "PGHX" │ u16 version │ u64 pages of memory │ u64 migration, from version 2 on │ run … run │ u32 0
+//! u32 "PGHX" │ u16 version │ u64 pages of memory │ u64 migration │ run … run │ u32 0
 //! run = u32 pages │ u64 first page │ pages × blake3 hash          pages with content only, ascending
 //! ```
 //! All numbers are little-endian. The same format is stored beside the retained image and sent from the target to the
-//! source, in the version that the source can read. The index only states what the target holds; memory verification
+//! source. The index only states what the target holds; memory verification
 //! checks that the final memory is correct.
 //!
 //! The migration field identifies the migration by which the VM left the host. A source that received the VM by that
@@ -14,14 +14,13 @@
 
 use crate::{
     proof::{MemoryHash, PageHashes, ZERO_MARK},
-    wire::{WireError, WireVersion},
+    wire::WireError,
 };
 use types::{MigrationId, PageIndex};
 
 const MAGIC: &[u8; 4] = b"PGHX";
 
-/// Index format versions. Peers of [`WireVersion::V4`] read version 1; version 2 adds the migration id.
-const VERSIONS: [u16; 2] = [1, 2];
+const VERSION: u16 = 2;
 
 const HEAD_BYTES: usize = 4 + 2 + 8;
 const RUN_HEAD_BYTES: usize = 4 + 8;
@@ -43,23 +42,17 @@ pub struct RetainedPages {
     pub left_by: Option<MigrationId>,
 }
 
-/// Encodes the page hashes of a retained memory image for a peer with wire version `reader`. Returns `None` if the
+/// Encodes the page hashes of a retained memory image. Returns `None` if the
 /// result would exceed [`INDEX_BYTES_MAX`].
 #[must_use]
-pub fn encode(kept: &RetainedPages, reader: WireVersion) -> Option<Vec<u8>> {
+pub fn encode(kept: &RetainedPages) -> Option<Vec<u8>> {
     let hashes = &kept.hashes;
-    let version = match reader {
-        WireVersion::V4 => VERSIONS[0],
-        WireVersion::V5 | WireVersion::V6 | WireVersion::V7 => VERSIONS[1],
-    };
     let mut out = Vec::new();
     out.extend_from_slice(MAGIC);
-    out.extend_from_slice(&version.to_le_bytes());
+    out.extend_from_slice(&VERSION.to_le_bytes());
     out.extend_from_slice(&hashes.page_count().to_le_bytes());
-    if version > VERSIONS[0] {
-        // Write the id of the migration after which this memory image was retained, or 0 (never a valid id) if unknown.
-        out.extend_from_slice(&kept.left_by.map_or(0, |migration| migration.0).to_le_bytes());
-    }
+    // Write the id of the migration after which this memory image was retained, or 0 (never a valid id) if unknown.
+    out.extend_from_slice(&kept.left_by.map_or(0, |migration| migration.0).to_le_bytes());
     let mut page = 0;
     while page < hashes.page_count() {
         let is_full = |page: &u64| hashes.get(PageIndex(*page)) != &ZERO_MARK;
@@ -90,15 +83,11 @@ pub fn decode(bytes: &[u8], page_count: u64) -> Result<RetainedPages, WireError>
         Ok(head)
     };
     let head: &[u8] = take(HEAD_BYTES)?;
-    let is_head =
-        |version: &u16| head == [&MAGIC[..], &version.to_le_bytes(), &page_count.to_le_bytes()].concat();
-    let version = VERSIONS.into_iter().find(is_head).ok_or(WireError::Index)?;
-    let left_by = if version > VERSIONS[0] {
-        let migration = u64::from_le_bytes(take(8)?.try_into().expect("cut to this length"));
-        Some(MigrationId(migration)).filter(|migration| migration.0 != 0)
-    } else {
-        None
-    };
+    if head != [&MAGIC[..], &VERSION.to_le_bytes(), &page_count.to_le_bytes()].concat() {
+        return Err(WireError::Index);
+    }
+    let migration = u64::from_le_bytes(take(8)?.try_into().expect("cut to this length"));
+    let left_by = (migration != 0).then_some(MigrationId(migration));
     let mut hashes = PageHashes::new(page_count);
     let mut next = 0_u64;
     loop {
@@ -131,55 +120,34 @@ mod tests {
     #[test]
     fn an_index_comes_back_as_it_was() {
         for pages in [&[][..], &[0], &[0, 1, 2, 500, 501, 999]] {
-            for (reader, left_by) in [(WireVersion::V4, None), (WireVersion::V5, Some(MigrationId(77)))] {
-                let bytes = encode(&kept(pages), reader).unwrap();
-                let back = decode(&bytes, 1000).unwrap();
-                assert_eq!(back.left_by, left_by);
-                for page in (0..1000).map(PageIndex) {
-                    assert_eq!(back.hashes.get(page), kept(pages).hashes.get(page), "{page}");
-                }
+            let bytes = encode(&kept(pages)).unwrap();
+            let back = decode(&bytes, 1000).unwrap();
+            assert_eq!(back.left_by, Some(MigrationId(77)));
+            for page in (0..1000).map(PageIndex) {
+                assert_eq!(back.hashes.get(page), kept(pages).hashes.get(page), "{page}");
             }
         }
         let unknown = RetainedPages { left_by: None, ..kept(&[]) };
-        assert_eq!(decode(&encode(&unknown, WireVersion::V5).unwrap(), 1000).unwrap().left_by, None);
-    }
-
-    /// The page hash index sent to a release 0.1 host must keep its exact bytes, since that host aborts the migration
-    /// on any other format.
-    #[test]
-    fn a_peer_of_the_first_release_gets_its_version() {
-        let bytes = encode(&kept(&[3]), WireVersion::V4).unwrap();
-        let expected = [
-            b"PGHX".to_vec(),
-            1_u16.to_le_bytes().to_vec(),
-            1000_u64.to_le_bytes().to_vec(),
-            1_u32.to_le_bytes().to_vec(),
-            3_u64.to_le_bytes().to_vec(),
-            vec![4; HASH_BYTES],
-            0_u32.to_le_bytes().to_vec(),
-        ];
-        assert_eq!(bytes, expected.concat());
+        assert_eq!(decode(&encode(&unknown).unwrap(), 1000).unwrap().left_by, None);
     }
 
     #[test]
     fn what_is_no_index_of_this_memory_is_refused() {
-        for (reader, runs_at) in [(WireVersion::V4, HEAD_BYTES), (WireVersion::V5, HEAD_BYTES + 8)] {
-            let bytes = encode(&kept(&[3, 4, 900]), reader).unwrap();
-            assert_eq!(decode(&bytes, 999).err(), Some(WireError::Index));
-            for length in 0..bytes.len() {
-                assert_eq!(decode(&bytes[..length], 1000).err(), Some(WireError::Index), "cut at {length}");
-            }
-            let longer = [&bytes[..], &[0]].concat();
-            assert_eq!(decode(&longer, 1000).err(), Some(WireError::Index));
-            // Corrupt the first page run's start, so that it lies after the next run or extends past the end of memory.
-            for value in [999_u64, u64::MAX] {
-                let (mut wrong, at) = (bytes.clone(), runs_at + 4);
-                wrong[at..at + 8].copy_from_slice(&value.to_le_bytes());
-                assert_eq!(decode(&wrong, 1000).err(), Some(WireError::Index));
-            }
-            let mut newer = bytes.clone();
-            newer[4] = 3;
-            assert_eq!(decode(&newer, 1000).err(), Some(WireError::Index));
+        let bytes = encode(&kept(&[3, 4, 900])).unwrap();
+        assert_eq!(decode(&bytes, 999).err(), Some(WireError::Index));
+        for length in 0..bytes.len() {
+            assert_eq!(decode(&bytes[..length], 1000).err(), Some(WireError::Index), "cut at {length}");
         }
+        let longer = [&bytes[..], &[0]].concat();
+        assert_eq!(decode(&longer, 1000).err(), Some(WireError::Index));
+        // Corrupt the first page run's start, so that it lies after the next run or extends past the end of memory.
+        for value in [999_u64, u64::MAX] {
+            let (mut wrong, at) = (bytes.clone(), HEAD_BYTES + 8 + 4);
+            wrong[at..at + 8].copy_from_slice(&value.to_le_bytes());
+            assert_eq!(decode(&wrong, 1000).err(), Some(WireError::Index));
+        }
+        let mut newer = bytes.clone();
+        newer[4] = 3;
+        assert_eq!(decode(&newer, 1000).err(), Some(WireError::Index));
     }
 }

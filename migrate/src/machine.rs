@@ -5,7 +5,7 @@
 //!
 //! The implementor must report as dirty every page that the host drops (balloon, discard), because the kernel does not.
 
-use crate::{bitmap::PageBitmap, handover::PauseMode, wire::WireVersion};
+use crate::{bitmap::PageBitmap, handover::PauseMode};
 use bytes::Bytes;
 use std::{future::Future, ops::Range, time::Duration};
 use types::{MemoryPages, MigrationId, PageIndex, Sequence, VolumeId};
@@ -146,7 +146,7 @@ pub trait SourceVm: Send + Sync + 'static {
     ///
     /// # Errors
     /// Part of the state could not be read, or `version` can't represent it.
-    fn save_state(&self, version: WireVersion) -> Result<Vec<u8>, VmError>;
+    fn save_state(&self) -> Result<Vec<u8>, VmError>;
 
     /// Undoes `pause_and_drain`.
     ///

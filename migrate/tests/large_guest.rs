@@ -2,7 +2,7 @@
 
 use migrate::{
     Identity, PAGE_BYTES, PageBitmap, PauseMode, PausedVm, Rehash, SourceConfig, SourcePhase, SourceTask,
-    SourceVm, TargetConfig, TargetTask, TargetVm, TrackedSince, VmError, wire::WireVersion,
+    SourceVm, TargetConfig, TargetTask, TargetVm, TrackedSince, VmError,
 };
 use std::{net::Ipv4Addr, ops::Range, sync::Arc};
 use types::{MigrationId, PageIndex, VmId};
@@ -40,7 +40,7 @@ impl SourceVm for Untouched {
     async fn pause_and_drain(&self, _: PauseMode) -> Result<PausedVm, VmError> {
         Ok(PausedVm::default())
     }
-    fn save_state(&self, _: WireVersion) -> Result<Vec<u8>, VmError> {
+    fn save_state(&self) -> Result<Vec<u8>, VmError> {
         Ok(vec![1])
     }
     fn resume(&self) -> Result<(), VmError> {

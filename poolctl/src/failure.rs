@@ -68,18 +68,6 @@ pub struct Failure {
 }
 
 impl Failure {
-    /// Returns the failure for an option that the responding host's version does not support and has ignored.
-    #[must_use]
-    pub fn host_too_old(option: &str) -> Self {
-        Self::new(
-            Exit::Blocked,
-            "HOST_TOO_OLD",
-            option,
-            "the host that answered does not support this option",
-        )
-        .with_remedy("upgrade poold on all hosts; `poolctl upgrade status` shows which ones are behind")
-    }
-
     /// Creates a command failure with no suggested remedy.
     #[must_use]
     pub fn new(exit: Exit, reason: &str, object: impl Into<String>, cause: impl Into<String>) -> Self {

@@ -19,6 +19,7 @@ has_systemd() { [ -z "${DESTDIR:-}" ] && [ -d /run/systemd/system ]; }
 
 case "${1:-}" in
 '')
+    [ -n "${DESTDIR:-}" ] || sh "$from/../check-upgrade" upgrade
     mkdir -p "$to"
     # A running executable can't be overwritten, only replaced.
     cp -R --remove-destination "$from/." "$to"

@@ -8,6 +8,7 @@
 //! has VMs to manage and its vote may be needed, so it waits only a quarter of a lease, which is enough for hosts that
 //! are up.
 
+use crate::conversion::{self, TooOld};
 use crate::server::{ServerError, answer_starts};
 use pool_state::PoolState;
 use poold_core::{
@@ -15,10 +16,10 @@ use poold_core::{
     config::{HostConfig, short_path::DataDirPath},
     consensus::recover::{HostStores, RecoverError, held_state},
     identity::SharedIdentity,
-    starts::{AskOptions, OwnStarts, RoundResult, StartRefused, Starts, announce, ask},
+    starts::{AskOptions, OwnStarts, RoundResult, StartRefused, Starts, announce, ask, ask_releases},
 };
 use poold_host::{
-    supervisor::{Ability, Launch, Privilege, ProcessError, StopMode, Supervisor},
+    supervisor::{Ability, Launch, Privilege, ProcessError, StopMode, Supervisor, outdated_processes},
     workloads,
 };
 use std::{io, path::Path, time::Duration};
@@ -33,6 +34,9 @@ pub enum AdmissionError {
     /// The pool's other hosts have refused to let this daemon start.
     #[error(transparent)]
     Refused(#[from] StartRefused),
+    /// A host or a process runs a release that is too old for this one.
+    #[error(transparent)]
+    TooOld(#[from] TooOld),
     /// The start counter can't be read or written.
     #[error("{file}: {source}", file = .data.join("starts").display())]
     Starts {
@@ -64,6 +68,7 @@ impl StartingHost<'_> {
     /// Fails if the host must not start.
     pub async fn admit(&self, listener: TcpListener) -> Result<(TcpListener, Starts), AdmissionError> {
         let at = |source| AdmissionError::Starts { data: self.data.to_owned(), source };
+        self.check_processes().await?;
         let (starts, exists) = Starts::open(self.data).map_err(at)?;
         if !exists {
             // The start counter file, which normally lists the other hosts' addresses, is missing. Read the addresses
@@ -80,6 +85,34 @@ impl StartingHost<'_> {
         Ok((listener, starts))
     }
 
+    async fn check_processes(&self) -> Result<(), TooOld> {
+        // If the data directory has no short path, no process can have a socket in it.
+        let Ok(way) = DataDirPath::to(self.data) else { return Ok(()) };
+        let outdated = outdated_processes(&way.path().join("vms"), self.restart_limit()).await;
+        if outdated.is_empty() {
+            return Ok(());
+        }
+        Err(TooOld::processes(&self.held_state().await.unwrap_or_default(), &outdated))
+    }
+
+    async fn check_hosts(&self, options: &AskOptions) -> Result<(), TooOld> {
+        let answers = ask_releases(options).await;
+        if answers.iter().all(|(_, converts)| *converts) {
+            return Ok(());
+        }
+        let state = self.held_state().await.unwrap_or_default();
+        // A new host that has received only the beginning of the log doesn't know the pool's level yet.
+        if state.hosts.contains(&self.config.host()) {
+            conversion::check_hosts(&state, &answers)
+        } else {
+            Ok(())
+        }
+    }
+
+    fn restart_limit(&self) -> Duration {
+        Duration::from_millis(self.config.timing.timing().lease_ttl_ms) / 4
+    }
+
     async fn held_state(&self) -> Result<PoolState, RecoverError> {
         held_state(HostStores {
             data_dir: self.data,
@@ -92,8 +125,7 @@ impl StartingHost<'_> {
 
     async fn ask(&self, starts: &Starts) -> Result<(), AdmissionError> {
         let at = |source| AdmissionError::Starts { data: self.data.to_owned(), source };
-        let lease = Duration::from_millis(self.config.timing.timing().lease_ttl_ms);
-        let limit = if starts.is_restart(self.boot_id) { lease / 4 } else { BOOT_TIMEOUT };
+        let limit = if starts.is_restart(self.boot_id) { self.restart_limit() } else { BOOT_TIMEOUT };
         let mut others = starts.others();
         address_changes::redirect(&address_changes::load(self.data), &mut others);
         let mut options = AskOptions::before_start(self.identity.clone(), others, limit);
@@ -105,8 +137,9 @@ impl StartingHost<'_> {
             );
         }
         let RoundResult { known, answered, .. } = ask(&options, starts.own()).await?;
-        let start = starts.count(known, self.boot_id).map_err(at)?;
         options.others.retain(|(host, _)| answered.contains(host));
+        self.check_hosts(&options).await?;
+        let start = starts.count(known, self.boot_id).map_err(at)?;
         // Announce the incremented start counter. If a peer has already recorded this value, a copy of this data
         // directory was started too, and the peer refuses this start.
         let own = OwnStarts::Counted(start.saturating_sub(1));

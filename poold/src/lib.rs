@@ -14,6 +14,7 @@
 pub mod admission;
 pub mod args;
 pub mod commands;
+mod conversion;
 pub mod join;
 pub mod node;
 pub mod own_addresses;

@@ -162,8 +162,6 @@ pub struct Attachment {
     /// Whether each block is read at most once, like the memory of a suspended VM, so that the page cache should be
     /// bypassed.
     pub is_read_once: bool,
-    /// Whether the pool's feature level lets a resync store unreadable blocks on this replica, marked as damaged.
-    pub carries_damage: bool,
 }
 
 /// Reason why an owner's attach request was refused.

@@ -12,17 +12,12 @@ use serde::{Deserialize, Serialize};
 use types::limits::BLOCK_BYTES;
 use types::{AttachmentSecret, BlockIndex, Epoch, Incarnation, Sequence, SnapshotId, VolumeId};
 
-/// Protocol version in the greeting, which must match on both sides. Version 2 added write-by-write tail extension,
-/// lists of void blocks and the disk-full flag on attach; version 3 snapshots and repairs; version 4 checksums in
-/// writes; version 5 runs of adjacent blocks in a resync.
-///
-/// Version 6 carries damaged blocks through a resync. Peers of version 5 close the connection on any other greeting, so it is
-/// negotiated afterwards: see [`VERSION_6_OFFER`]. So is version 7, which resumes resyncs.
+/// Protocol version in the greeting, which must match on both sides. The protocol is at version 7, but release 0.4 closes
+/// the connection on any other greeting, and learns of later versions from the offers that follow it.
 pub const WIRE_VERSION: u32 = 5;
 
-/// Request id of the unsolicited answer with which a replica offers protocol version 6, right after its `Welcome`. No
-/// request uses this id, so a version 5 owner ignores the answer. Until it gets this offer, an owner sends no request
-/// that [needs version 6](Request::needs_version).
+/// Request id of the unsolicited answer with which a replica offers protocol version 6, right after its `Welcome`. An
+/// owner of release 0.4 sends no request of that version without it.
 pub const VERSION_6_OFFER: RequestId = RequestId(u64::MAX);
 
 /// Like [`VERSION_6_OFFER`], which it follows.
@@ -30,9 +25,6 @@ pub const VERSION_7_OFFER: RequestId = RequestId(u64::MAX - 1);
 
 /// Request id of all answers to [`Request::RenewLease`].
 pub const LEASE_RENEWAL: RequestId = RequestId(u64::MAX - 2);
-
-/// Cause of [`Answer::Failed`] when the replica's release or the pool's feature level does not allow a request.
-pub const NEEDS_UPGRADE: &str = "damaged blocks can be copied only at feature level 6";
 
 /// Cause of [`AttachRefused::Unavailable`] while a new replica of a linked clone waits for its origin.
 pub const AWAITS_ORIGIN: &str = "the clone waits until its origin has been copied to this disk";
@@ -179,19 +171,6 @@ pub enum Request {
 }
 
 impl Request {
-    /// Returns the protocol version that the request needs and its id, unless the greeting's version has it.
-    #[must_use]
-    pub fn needs_version(&self) -> Option<(u32, RequestId)> {
-        match self {
-            Self::Inspect { id, .. } | Self::CopyDamaged { id, .. } => Some((6, *id)),
-            Self::RenewLease { .. } => Some((7, LEASE_RENEWAL)),
-            Self::GetBookmark { id } | Self::SetBookmark { id, .. } | Self::Resume { id, .. } => {
-                Some((7, *id))
-            }
-            _ => None,
-        }
-    }
-
     /// Returns the request with its id replaced; requests without an id are unchanged.
     #[must_use]
     pub fn with_id(mut self, new: RequestId) -> Self {
@@ -292,12 +271,4 @@ pub enum Answer {
     Bookmark(Option<Bookmark>),
     /// Reply to the `RenewLease` with this `sent_ns`.
     Lease { sent_ns: u64, grant: LeaseGrant },
-}
-
-impl Answer {
-    /// Returns the refusal for a request that needs a newer release or feature level.
-    #[must_use]
-    pub fn needs_upgrade() -> Self {
-        Self::Failed { cause: NEEDS_UPGRADE.to_owned() }
-    }
 }

@@ -103,7 +103,9 @@ fn check_prebuilt() -> Result<()> {
 /// run are ignored. Returns `None` if cargo's dep-info file is absent, as in the lab.
 fn missed_source(program: &Path, test: &Path) -> Option<PathBuf> {
     let changed = |path: &Path| fs::metadata(path).ok().filter(fs::Metadata::is_file)?.modified().ok();
-    let (program_built, test_built) = (changed(program)?, changed(test)?);
+    // Cargo keeps a program whose libraries were rebuilt to the same bytes, but then still writes its dep-info file.
+    let program_built = changed(program)?.max(changed(&program.with_extension("d"))?);
+    let test_built = changed(test)?;
     let noted = fs::read_to_string(program.with_extension("d")).ok()?;
     let (_, sources) = noted.split_once(": ")?;
     let is_missed = |source: &PathBuf| {
@@ -233,8 +235,12 @@ mod tests {
         assert_eq!(missed_source(&program, &test), None, "its sources are not known");
         let noted =
             format!("{}: {}\n", program.display(), source.display()).replace("a source", "a\\ source");
-        fs::write(dir.path().join("poolctl.d"), noted)?;
-        for (second, expected) in [(10, None), (30, Some(&source)), (50, None)] {
+        let dep_info = dir.path().join("poolctl.d");
+        fs::write(&dep_info, noted)?;
+        for (checked, second, expected) in
+            [(20, 10, None), (20, 30, Some(&source)), (20, 50, None), (35, 30, None)]
+        {
+            fs::File::open(&dep_info)?.set_modified(UNIX_EPOCH + Duration::from_secs(checked))?;
             file("a source.rs", second)?;
             assert_eq!(missed_source(&program, &test).as_ref(), expected, "changed at {second}");
         }

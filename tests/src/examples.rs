@@ -30,6 +30,16 @@ pub fn pages() -> Result<Vec<PathBuf>> {
     Ok(pages)
 }
 
+/// Returns the first command that starts with `start` in a page of the manual, be it a line or code within a sentence.
+///
+/// # Errors
+/// Fails if the page has no such command.
+pub fn command(page: &str, start: &str) -> Result<String> {
+    let text = fs::read_to_string(workspace_dir().join(page)).with_context(|| format!("read {page}"))?;
+    let found = text.split(['\n', '`']).find(|it| it.starts_with(start));
+    Ok(found.with_context(|| format!("{page} has no command `{start}`"))?.to_owned())
+}
+
 fn collect(folder: &Path, pages: &mut Vec<PathBuf>) -> Result<()> {
     for entry in fs::read_dir(folder).with_context(|| format!("read {}", folder.display()))? {
         let entry = entry?;

@@ -64,4 +64,4 @@ pub use machine::Machine;
 pub use memory::Memory;
 pub use memory_error::MemoryError;
 pub use prefault::MemoryPrefaulter;
-pub use state::{MachineState, StateError, StateVersion};
+pub use state::{MachineState, StateError};

@@ -31,12 +31,6 @@ pub enum StateError {
          choose another host"
     )]
     Unknown { cause: String },
-    /// The VM state contains something that the older state format of the other host's release can't represent.
-    #[error(
-        "the VM has {what}, which the release on the other host does not support: install the newer release there, or choose \
-         another host"
-    )]
-    TooOld { what: String },
     /// The saved state is from a VM with a different configuration.
     #[error("the saved state has {there} {what}, but this VM has {here}")]
     Mismatch { what: &'static str, here: usize, there: usize },

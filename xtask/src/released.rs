@@ -3,8 +3,9 @@
 //! - `check`: the data of a released pool whose hosts were killed opens without loss.
 //! - `mixed`: hosts running a release and hosts running the current version work in one pool, as during an upgrade.
 //! - `interface`: programs written against a release's commands, values, metrics and settings still work.
+//! - `refusals`: the current version refuses to run beside hosts and VM processes that are too old.
 //!
-//! The last two need KVM and the release's programs, which the script `unpack-programs` finds or builds.
+//! All but the first need KVM and the release's programs, which the script `unpack-programs` finds or builds.
 
 use crate::build;
 use crate::together::{self, Job};
@@ -16,56 +17,47 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::UNIX_EPOCH;
 
-/// Commit hashes of releases 0.1, 0.2 and 0.3.
-const RELEASES: [&str; 3] = ["c9ed305", "d682a4e8", "8b646838"];
+/// Commit hashes of releases 0.1 to 0.4.
+const RELEASES: [&str; 4] = ["c9ed305", "d682a4e8", "8b646838", PREVIOUS];
 
-/// The releases whose programs only the long check runs, and the others.
-const OLDER: &[&str] = RELEASES.split_at(2).0;
-const RECENT: &[&str] = RELEASES.split_at(2).1;
+/// The only release whose programs may run together with this version's.
+const PREVIOUS: &str = "438664e8";
 
-/// The Unix time at which the stored pools are opened: 2027-01-01, before their certificates expire.
-const OPENING_TIME: i64 = 1_798_761_600;
+/// The Unix time at which the stored pools are opened: 2027-01-09, before their certificates expire.
+const OPENING_TIME: i64 = 1_799_452_800;
 
 /// Exit code of `unpack-programs` for programs that are neither given nor cached.
 const NOT_FOUND: i32 = 3;
 
 /// Checks that the binaries in `programs` can open the stored pools of all releases. With KVM, also runs them together
-/// with each `RECENT` release whose programs are available.
+/// with the previous release, if its programs are available.
 pub fn run(programs: &Path, has_kvm: bool) -> Result<()> {
-    let mut available = Vec::new();
-    for &release in RECENT {
-        if has_kvm && has_programs(release)? {
-            available.push(release);
-            continue;
-        }
+    let mut available = &[PREVIOUS][..];
+    if !has_kvm || !has_programs(PREVIOUS)? {
+        available = &[];
         for name in ["mixed", "interface"] {
             let need = if has_kvm { Need::ReleasedPrograms } else { Need::Kvm };
-            skip::record(&format!("released::{name}::{release}"), need);
+            skip::record(&format!("released::{name}::{PREVIOUS}"), need);
         }
     }
-    run_scripts(programs, [("check", &RELEASES), ("mixed", &available), ("interface", &available)])
+    run_scripts(programs, [("check", &RELEASES), ("mixed", available), ("interface", available)])
 }
 
-/// Runs the binaries in `programs` together with each release that [`run`] leaves out. Builds missing releases.
-pub fn run_older(programs: &Path) -> Result<()> {
-    let mut releases = OLDER.to_vec();
-    for &release in RECENT {
-        if !has_programs(release)? {
-            releases.push(release);
-        }
-    }
-    for release in &releases {
+/// Runs the binaries in `programs` together with the previous release, and checks that they refuse to run beside the one
+/// before. Builds missing releases.
+pub fn run_at_length(programs: &Path) -> Result<()> {
+    let [.., too_old, _] = RELEASES;
+    for release in [too_old, PREVIOUS] {
         build::run(Command::new(script("unpack-programs")).args(["--build", release]))?;
     }
-    run_scripts(programs, [("mixed", &releases), ("interface", &releases)])
+    run_scripts(programs, [("mixed", &[PREVIOUS]), ("interface", &[PREVIOUS]), ("refusals", &[too_old])])
 }
 
 /// Returns a directory with the binaries in `programs`, but with the last release's VM process, as after an upgrade.
 pub fn with_released_vm_process(programs: &Path) -> Result<tempfile::TempDir> {
     let dir = tempfile::tempdir_in(programs)?;
-    let [.., release] = RELEASES;
     build::run(
-        Command::new(script("unpack-programs")).args(["--build", release]).arg(dir.path().join("released")),
+        Command::new(script("unpack-programs")).args(["--build", PREVIOUS]).arg(dir.path().join("released")),
     )?;
     for name in POOL_PROGRAMS {
         std::fs::copy(programs.join(name), dir.path().join(name)).with_context(|| format!("copy {name}"))?;

@@ -19,7 +19,7 @@
 //! - [`pc`]: hardware choices of a q35 VM.
 //! - [`process`]: phases and states of the processes of VMs and volumes, and how they are stopped.
 //! - [`sabotage`]: safety rules that a build for chaos campaigns can leave out.
-//! - [`settings`]: key, range, feature level and effect of each setting.
+//! - [`settings`]: key, range and effect of each setting.
 
 pub mod backup;
 pub mod container;

@@ -46,8 +46,6 @@ pub struct Options<'a> {
     pub nets: &'a [Network],
     /// Whether the VMs get the q35 machine with their original device models.
     pub keep_models: bool,
-    /// Whether the pool's feature level has that disk model.
-    pub has_virtio_scsi: bool,
 }
 
 /// VM and volume names that already exist in the pool, which an appliance import must not reuse.
@@ -342,10 +340,9 @@ fn planned(
     options: Options<'_>,
     volumes: &mut BTreeSet<String>,
 ) -> PlannedVm {
-    let Options { nets, keep_models, has_virtio_scsi, .. } = options;
+    let Options { nets, keep_models, .. } = options;
     let mut platform = machine.platform.clone();
     platform.disk_model = machine.disks.first().and_then(|disk| disk.model).or(platform.disk_model);
-    platform.disk_model.take_if(|model| *model == DiskModel::VirtioScsi && !has_virtio_scsi);
     // Treat an invalid MAC address as absent.
     let own = |mac: &Option<String>| mac.clone().filter(|mac| mac.parse::<MacAddress>().is_ok());
     let nics = machine.nics.iter().filter_map(|nic| Some((mapped_network(&nic.network, nets)?, nic)));
@@ -415,13 +412,7 @@ mod tests {
         let appliance = Appliance { machines, ..Appliance::default() };
         Plan::new(
             &appliance,
-            Options {
-                file: Path::new("my shop.ova"),
-                name,
-                nets: &nets,
-                keep_models: false,
-                has_virtio_scsi: true,
-            },
+            Options { file: Path::new("my shop.ova"), name, nets: &nets, keep_models: false },
             taken,
         )
     }

@@ -210,7 +210,7 @@ mod tests {
         }
     }
 
-    /// Returns whether QUIC's fixed bit is set. A host of release 0.1 or 0.2 can use no other datagram.
+    /// Returns whether QUIC's fixed bit is set. Fragments lack it.
     fn is_quic(datagram: &[u8]) -> bool {
         datagram[0] & 0x40 != 0
     }

@@ -6,7 +6,6 @@ use super::{
     source_handle::SourceConfig,
     source_link::{self, Dial, Link},
     source_worker::{Job, Worker, urgent_batch},
-    tls::agreed,
 };
 use crate::{
     bitmap::PageBitmap,
@@ -42,7 +41,7 @@ impl<V: SourceVm> SourceCopier for PageSender<V> {
     fn open_bulk(&mut self, link: &Link, dials: Vec<Dial>, kept: Kept, events: LinkEvents<SourceEvent>) {
         let (connection, more) = (link.connection.clone(), link.extra_connections.clone());
         let (jobs, streams, meter) = (self.jobs.clone(), self.streams, self.context.meter.clone());
-        let (page_count, version) = (self.vm.page_count(), agreed(&connection));
+        let page_count = self.vm.page_count();
         tokio::spawn(async move {
             let opened = async {
                 if kept == Kept::Image {
@@ -62,7 +61,7 @@ impl<V: SourceVm> SourceCopier for PageSender<V> {
             };
             let event = match opened.await {
                 Ok(queues) => {
-                    let _ = jobs.send(Job::Streams(queues, version));
+                    let _ = jobs.send(Job::Streams(queues));
                     SourceEvent::BulkOpened
                 }
                 Err(error) => SourceEvent::LinkLost { error: error.to_string() },
@@ -81,7 +80,7 @@ impl<V: SourceVm> SourceCopier for PageSender<V> {
             SourceCommand::SendUrgent { page } => self.send_urgent(page),
             SourceCommand::Throttle(percents) => self.job(Job::Throttle(percents)),
             SourceCommand::Pause(mode) => self.pause(mode),
-            SourceCommand::SaveState(version) => self.job(Job::SaveState(version)),
+            SourceCommand::SaveState => self.job(Job::SaveState),
             SourceCommand::HashMemory(Proof::Full) => self.hash_memory(),
             SourceCommand::HashMemory(_) => self.job(Job::Prove),
             SourceCommand::CancelWork => self.context.shared.is_cancelled.store(true, Ordering::Relaxed),

@@ -150,7 +150,7 @@ impl<V: StreamSource> Controller<V> {
                 _ => commands.recv().map_err(mpsc::TryRecvError::from),
             };
             let done = match command {
-                Ok(SourceCommand::SaveState(_)) => Ok(Some(JobResult::State(self.vm.save_state()))),
+                Ok(SourceCommand::SaveState) => Ok(Some(JobResult::State(self.vm.save_state()))),
                 Ok(command) => self.execute(command).map(|event| event.map(JobResult::Event)),
                 Err(mpsc::TryRecvError::Empty) => self.poll().map(|event| event.map(JobResult::Event)),
                 Err(mpsc::TryRecvError::Disconnected) => return,

@@ -17,7 +17,7 @@ use crate::{
     rate::TokenBucket,
     source::{Proof, SourceEvent},
     unsent::Unsent,
-    wire::{BatchBuffers, BatchWriter, PageFrame, WireVersion, batch::Round},
+    wire::{BatchBuffers, BatchWriter, PageFrame, batch::Round},
 };
 use bytes::Bytes;
 use std::{
@@ -37,8 +37,8 @@ const BACKLOG_BATCHES: usize = 2;
 
 /// A job for the worker thread of a migration's source.
 pub(super) enum Job {
-    /// Sets the worker's output queues, one per bulk stream, in stream order, and the protocol version of their link.
-    Streams(Vec<mpsc::Sender<Bytes>>, WireVersion),
+    /// Sets the worker's output queues, one per bulk stream, in stream order.
+    Streams(Vec<mpsc::Sender<Bytes>>),
     /// Tells the worker which pages the target kept from the VM's earlier stay, so that unchanged pages aren't sent.
     UseRetainedImage(Box<RetainedPages>),
     /// Builds an index of the hashes of the pages that were sent to the target, for use in a return migration.
@@ -55,7 +55,7 @@ pub(super) enum Job {
         round: Round,
         scope: RoundScope,
     },
-    SaveState(WireVersion),
+    SaveState,
     /// Computes the verification hash from the hashes of the sent pages.
     Prove,
     Throttle(Vec<u8>),
@@ -89,7 +89,7 @@ impl<V: SourceVm> Worker<V> {
         let sink = QueueSink {
             queues: Vec::new(),
             shared: shared.clone(),
-            choice: CodecChoice::new(WireVersion::V4),
+            choice: CodecChoice::default(),
             compressor: Compressor::default(),
             bucket: config.bandwidth_bytes_per_s.map(|limit| TokenBucket::new(limit, Moment::default())),
             buffers: BatchBuffers::default(),
@@ -124,8 +124,8 @@ impl<V: SourceVm> Worker<V> {
             JobResult::Event(SourceEvent::VmFailed { error: error.to_string() })
         };
         let done = match job {
-            Job::Streams(queues, version) => {
-                self.sink.choice = CodecChoice::new(version);
+            Job::Streams(queues) => {
+                self.sink.choice = CodecChoice::default();
                 self.sink.queues = queues;
                 return None;
             }
@@ -141,7 +141,7 @@ impl<V: SourceVm> Worker<V> {
                 // Reply with the page hash index of the memory image. If the requester is gone, the image is simply not
                 // retained.
                 let kept = hashes.map(|hashes| RetainedPages { hashes, left_by: Some(self.migration) });
-                let _ = answer.send(kept.and_then(|kept| index::encode(&kept, WireVersion::NEWEST)));
+                let _ = answer.send(kept.and_then(|kept| index::encode(&kept)));
                 return None;
             }
             Job::Throttle(percents) => {
@@ -180,7 +180,7 @@ impl<V: SourceVm> Worker<V> {
                 Err(EncodeError::Stopped) => return None,
                 Err(error) => failed(&error),
             },
-            Job::SaveState(version) => match self.vm.save_state(version) {
+            Job::SaveState => match self.vm.save_state() {
                 Ok(state) => JobResult::State(state),
                 Err(error) => failed(&error),
             },

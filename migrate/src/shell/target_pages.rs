@@ -7,7 +7,6 @@ use super::{
     prefault::Prefaulter,
     rehash::Rehash,
     target_link::{self, ApplyJob, Batches, Inlet},
-    tls::agreed,
 };
 use crate::{
     apply::{ApplyError, KeepHashes, PageApplier, TargetMemory},
@@ -96,7 +95,7 @@ impl<V: TargetVm> PageReceiver<V> {
         let mut applier = PageApplier::new(vm.page_count(), streams, hashes);
         if let Some(kept) = self.kept.take() {
             if let Some(connection) = connection
-                && let Some(index) = index::encode(&kept, agreed(connection))
+                && let Some(index) = index::encode(&kept)
             {
                 tokio::spawn(target_link::send_index(connection.clone(), index));
             }

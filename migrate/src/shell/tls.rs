@@ -179,34 +179,19 @@ mod tests {
     use quinn::{ClientConfig, Endpoint, ServerConfig};
     use std::net::{Ipv4Addr, SocketAddr};
 
-    /// The migration protocol versions that release 0.1 offers and accepts.
-    const FIRST: &[WireVersion] = &[WireVersion::V4];
-
-    /// The migration protocol versions that release 0.2 offers and accepts.
-    const SECOND: &[WireVersion] = &[WireVersion::V5, WireVersion::V4];
-
     #[tokio::test]
     async fn both_ends_speak_the_newest_version_that_both_know() {
         let all = &WireVersion::ALL[..];
-        let peers = [(all, WireVersion::V7), (SECOND, WireVersion::V5), (FIRST, WireVersion::V4)];
-        for (source, target, expected) in
-            peers.into_iter().flat_map(|(peer, it)| [(all, peer, it), (peer, all, it)])
-        {
-            let (ours, theirs) = (Identity::generate().unwrap(), Identity::generate().unwrap());
-            let address = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
-            let listens = Arc::new(server(&theirs, ours.fingerprint(), target).unwrap());
-            let listens = Endpoint::server(ServerConfig::with_crypto(listens), address).unwrap();
-            let mut dials = Endpoint::client(address).unwrap();
-            let config = Arc::new(client(&ours, theirs.fingerprint(), source).unwrap());
-            dials.set_default_client_config(ClientConfig::new(config));
-            let connecting = dials.connect(listens.local_addr().unwrap(), SERVER_NAME).unwrap();
-            let accepting = async { listens.accept().await.unwrap().await };
-            let (here, there) = tokio::join!(connecting, accepting);
-            assert_eq!(
-                [here, there].map(|end| agreed(&end.unwrap())),
-                [expected; 2],
-                "{source:?}, {target:?}"
-            );
-        }
+        let (ours, theirs) = (Identity::generate().unwrap(), Identity::generate().unwrap());
+        let address = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
+        let listens = Arc::new(server(&theirs, ours.fingerprint(), all).unwrap());
+        let listens = Endpoint::server(ServerConfig::with_crypto(listens), address).unwrap();
+        let mut dials = Endpoint::client(address).unwrap();
+        let config = Arc::new(client(&ours, theirs.fingerprint(), all).unwrap());
+        dials.set_default_client_config(ClientConfig::new(config));
+        let connecting = dials.connect(listens.local_addr().unwrap(), SERVER_NAME).unwrap();
+        let accepting = async { listens.accept().await.unwrap().await };
+        let (here, there) = tokio::join!(connecting, accepting);
+        assert_eq!([here, there].map(|end| agreed(&end.unwrap())), [WireVersion::NEWEST; 2]);
     }
 }

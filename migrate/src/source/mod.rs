@@ -52,7 +52,7 @@ use crate::{
     proof::MemoryHash,
     stats::{MigrationStats, ROUNDS_KEPT_MAX, RoundStats},
     throttle::VcpuThrottler,
-    wire::{FinalTransfer, Refusal, ToTarget, WireVersion, batch::Round},
+    wire::{FinalTransfer, ToTarget, WireVersion, batch::Round},
 };
 use ::types::PageIndex;
 use aborting::Aborting;
@@ -218,8 +218,6 @@ impl State {
 pub struct Source {
     settings: SourceSettings,
     state: State,
-    /// Negotiated wire version; valid once the first link is established.
-    version: WireVersion,
     convergence: Convergence,
     stats: MigrationStats,
     started: Moment,
@@ -247,7 +245,6 @@ impl Source {
         let source = Self {
             settings,
             state,
-            version: WireVersion::NEWEST,
             convergence,
             stats: MigrationStats { connections, memory_pages, ..MigrationStats::default() },
             started: now,
@@ -370,14 +367,6 @@ impl Source {
 
     fn on_connected(&mut self, version: WireVersion) -> Vec<SourceCommand> {
         let State::Connecting { deadline } = self.state else { return self.on_connected_again() };
-        if self.settings.transfer == Transfer::Stream && version < WireVersion::V6 {
-            let reason = Refusal::Version { version: version.number() }.to_string();
-            return self.abort(AbortCause::Target { reason });
-        }
-        if self.settings.transfer == Transfer::Stream && version < WireVersion::V7 {
-            (self.settings.streams, self.settings.connections, self.stats.connections) = (1, 1, 1);
-        }
-        self.version = version;
         self.enter(State::Greeting { deadline, is_welcome: false });
         let settings = &self.settings;
         vec![SourceCommand::Send(ToTarget::Hello {
@@ -561,7 +550,7 @@ impl Source {
                     resumed: None,
                 };
                 self.enter(State::Saving { stop });
-                vec![SourceCommand::SaveState(self.version)]
+                vec![SourceCommand::SaveState]
             }
             State::Aborting(_) => self.on_paused_while_aborting(),
             _ => Vec::new(),

@@ -38,20 +38,6 @@ fn totals(raw: u64) -> RoundTotals {
     RoundTotals { pages: PageCounts { raw, ..PageCounts::default() }, bytes: raw * 4096 }
 }
 
-#[test]
-fn a_stream_uses_one_connection_to_a_target_of_release_0_3() {
-    for (version, expected) in [(WireVersion::V6, 1), (WireVersion::V7, 4)] {
-        let settings =
-            SourceSettings { streams: 4, connections: 4, transfer: Transfer::Stream, ..new().settings };
-        let (mut source, _) = Source::start(settings, at(0));
-        let commands = source.handle(at(1), SourceEvent::Connected(version));
-        let [SourceCommand::Send(ToTarget::Hello { streams, connections, .. })] = commands[..] else {
-            panic!("{commands:?}")
-        };
-        assert_eq!([streams, connections, source.progress().stats.connections], [expected; 3]);
-    }
-}
-
 /// Returns a migration source whose final round starts at 30 ms. It requested the VM's pause at 15 ms; the VM began
 /// stopping at 16 ms, was paused at 21 ms, and had its state saved at 30 ms.
 fn finishing() -> Source {
@@ -89,26 +75,6 @@ fn ready() -> Source {
     assert!(message(&mut source, 47, ToSource::Ready).is_empty());
     assert!(matches!(source.phase(), SourcePhase::Paused { .. }));
     source
-}
-
-#[test]
-fn the_machine_goes_in_the_version_that_both_ends_speak() {
-    for version in WireVersion::ALL {
-        let mut source = new();
-        let hello = source.handle(at(1), SourceEvent::Connected(version));
-        let number = version.number();
-        assert!(
-            matches!(hello[..], [SourceCommand::Send(ToTarget::Hello { version, .. })] if version == number)
-        );
-        message(&mut source, 2, ToSource::Welcome { ports: Vec::new(), kept: Kept::Nothing });
-        source.handle(at(2), SourceEvent::BulkOpened);
-        source.handle(at(3), SourceEvent::TrackingStarted);
-        source.handle(at(10), SourceEvent::RoundSent(totals(100)));
-        message(&mut source, 13, ToSource::RoundReceived { round: Round(1) });
-        source.handle(at(15), SourceEvent::DirtyFetched { pages: 3, vcpus: Vec::new() });
-        let save = source.handle(at(21), SourceEvent::Paused(PausedVm::default()));
-        assert_eq!(save, [SourceCommand::SaveState(version)]);
-    }
 }
 
 #[test]
@@ -424,10 +390,4 @@ fn a_stream_escalates_by_its_policy_and_waits_for_each_throttle() {
 
     let (limits, end) = stream_without_converging(Policy::MustFinish);
     assert_eq!((limits.len(), end), (1, vec![SourceCommand::Pause(crate::PauseMode::Drain)]));
-}
-
-#[test]
-fn a_stream_is_not_offered_to_an_older_target() {
-    let commands = streaming(Policy::Default).handle(at(1), SourceEvent::Connected(WireVersion::V5));
-    assert!(matches!(commands.last(), Some(SourceCommand::CloseLink { why }) if why.contains("upgrade")));
 }

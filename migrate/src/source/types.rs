@@ -215,7 +215,7 @@ pub enum SourceCommand {
     /// Stop the vCPUs and drain the devices.
     Pause(PauseMode),
     /// Save the vCPU and device state in the format of this wire version.
-    SaveState(WireVersion),
+    SaveState,
     /// Send the saved VM state to the target.
     SendState,
     /// Hash the guest's memory on the source for memory verification, in the given mode.

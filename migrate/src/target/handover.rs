@@ -10,8 +10,6 @@ use crate::{
 /// The target's progress towards and through a handover.
 #[derive(Debug, Default)]
 pub(super) struct Taking {
-    /// Whether the source's protocol version has the handover.
-    pub(super) is_supported: bool,
     pub(super) permitted_at: Option<Moment>,
     pub(super) is_withdrawn: bool,
     has_lost_link: bool,
@@ -27,7 +25,7 @@ impl Target {
 
     pub(super) fn offer(&self, now: Moment) -> Vec<TargetCommand> {
         let is_recent = self.taking.permitted_at.is_some_and(|at| now.since(at) < OFFER_LIFETIME);
-        let offers = is_recent && self.taking.is_supported && matches!(self.state, State::Receiving(_));
+        let offers = is_recent && matches!(self.state, State::Receiving(_));
         Vec::from_iter(offers.then_some(TargetCommand::Send(ToSource::Offer)))
     }
 

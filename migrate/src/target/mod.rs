@@ -268,7 +268,6 @@ impl Target {
     fn on_message(&mut self, message: ToTarget) -> Vec<TargetCommand> {
         match message {
             ToTarget::Hello { version, migration, vm, page_count, streams, connections, proof } => {
-                self.taking.is_supported = version >= WireVersion::V7.number();
                 let settings = &self.settings;
                 let refusal = if WireVersion::of_number(version).is_none() {
                     Some(Refusal::Version { version: WireVersion::NEWEST.number() })

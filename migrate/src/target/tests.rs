@@ -8,7 +8,7 @@ fn handle(target: &mut Target, event: TargetEvent) -> Vec<TargetCommand> {
 
 fn hello() -> ToTarget {
     ToTarget::Hello {
-        version: WireVersion::V4.number(),
+        version: WireVersion::NEWEST.number(),
         migration: MigrationId(1),
         vm: VmId(2),
         page_count: 1024,

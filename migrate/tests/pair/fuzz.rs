@@ -214,8 +214,7 @@ fn spoilt_indexes_are_read_or_refused() {
             hashes.set_hash(PageIndex(rng.random_range(0..PAGES)), [rng.random::<u8>() | 1; 32]);
         });
         let kept = RetainedPages { hashes, left_by: rng.random::<bool>().then(|| MigrationId(rng.random())) };
-        let reader = WireVersion::ALL[rng.random_range(0..WireVersion::ALL.len())];
-        let mut bytes = index::encode(&kept, reader).unwrap();
+        let mut bytes = index::encode(&kept).unwrap();
         spoil(&mut rng, &mut bytes);
         if let Ok(kept) = index::decode(&bytes, PAGES) {
             assert_eq!(kept.hashes.page_count(), PAGES, "FUZZ_SEED={seed}");
@@ -318,7 +317,7 @@ fn obey_source(source: &mut Source, commands: Vec<SourceCommand>, rng: &mut Rand
             },
             SourceCommand::ListMissing => SourceEvent::MissingListed(migrate::PageBitmap::new(PAGES)),
             SourceCommand::Pause(_) => SourceEvent::Paused(Default::default()),
-            SourceCommand::SaveState(_) => SourceEvent::StateSaved { bytes: 1 },
+            SourceCommand::SaveState => SourceEvent::StateSaved { bytes: 1 },
             SourceCommand::HashMemory(_) => {
                 SourceEvent::MemoryHashed(MemoryProof { root: [0; 32], groups: Vec::new() })
             }

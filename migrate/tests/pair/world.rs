@@ -441,7 +441,7 @@ impl World {
                     let took = self.rng.random_range(step..Duration::from_millis(4));
                     self.later(took, Happening::PauseEnds);
                 }
-                SourceCommand::SaveState(_) => {
+                SourceCommand::SaveState => {
                     self.later(
                         step,
                         Happening::Source(SourceEvent::StateSaved { bytes: STATE.len() as u64 }),

@@ -3,7 +3,6 @@
 //! A guest write stores the data first and marks the page dirty afterwards, which mimics the hardware's write
 //! protection. The engine clears a bit before it reads the page, so it sees either the data or the dirty bit.
 
-use migrate::wire::WireVersion;
 use migrate::{
     FaultSink, PAGE_BYTES, PageBitmap, PageSupply, PausedVm, SourceVm, TargetVm, TrackedSince, VmError,
 };
@@ -245,7 +244,7 @@ impl SourceVm for ModelGuest {
         Ok(PausedVm { last_sequences, pause: begun.elapsed(), drain: Duration::ZERO })
     }
 
-    fn save_state(&self, _: WireVersion) -> Result<Vec<u8>, VmError> {
+    fn save_state(&self) -> Result<Vec<u8>, VmError> {
         self.check("save its state", &self.sabotage.fail_save)?;
         self.write_one(&self.sabotage.writes_while_stopping);
         Ok(self.state.lock().unwrap().clone())

@@ -28,8 +28,9 @@ use crate::{
 pub use connect::Channel;
 use connect::{Attempt, Connector};
 use futures::future::{Either, LocalBoxFuture};
-use proto::AGE_HEADER;
 use proto::v1::{ListHostsRequest, RequestMeta, host_service_client::HostServiceClient};
+use proto::v1::{PoolShowRequest, pool_service_client::PoolServiceClient};
+use proto::{AGE_HEADER, feature::OLDEST};
 use std::{
     any::Any,
     collections::BTreeSet,
@@ -105,6 +106,7 @@ pub struct Client {
     /// Start time of the command and its `--timeout`. Kept separate because their sum could overflow `Instant`.
     timeout: Option<(Instant, Duration)>,
     state: Mutex<State>,
+    is_level_checked: AtomicBool,
 }
 
 /// Mutable connection state of a [`Client`].
@@ -146,6 +148,18 @@ pub fn new_meta() -> Option<RequestMeta> {
     Some(RequestMeta { request_id: uuid::Uuid::new_v4().to_string() })
 }
 
+/// Refuses to change a pool whose hosts may be too old, because they would ignore options and report success. Any other
+/// problem is left to the call that follows.
+async fn check_level(channel: Channel) -> Result<(), Status> {
+    let pool = PoolServiceClient::new(channel).show(PoolShowRequest {}).await;
+    match pool.map(|pool| pool.into_inner().feature_level) {
+        Ok(level @ 1..OLDEST) => Err(Status::failed_precondition(format!(
+            "the pool is at feature level {level}, and this poolctl needs level {OLDEST}: use poolctl 0.4 until the pool is upgraded"
+        ))),
+        _ => Ok(()),
+    }
+}
+
 /// Returns the failure for an expired `--timeout`, which says whether a change may still be in progress.
 #[must_use]
 pub fn timed_out(limit: Duration) -> Failure {
@@ -177,6 +191,7 @@ impl Client {
             hosts_file,
             timeout: timeout.map(|limit| (Instant::now(), limit)),
             state: Mutex::new(State { addresses, connection: None, chunks: None, learner: None }),
+            is_level_checked: AtomicBool::new(false),
         })
     }
 
@@ -338,7 +353,14 @@ impl Client {
         operation: &Operation<'_>,
     ) -> Result<Answer<AnyMessage>, Attempt> {
         let (address, channel) = self.connection().await?;
-        match tokio::time::timeout(limit, operation(channel)).await {
+        let checked = async {
+            if is_change() && !self.is_level_checked.load(Ordering::Relaxed) {
+                check_level(channel.clone()).await?;
+                self.is_level_checked.store(true, Ordering::Relaxed);
+            }
+            operation(channel).await
+        };
+        match tokio::time::timeout(limit, checked).await {
             Ok(Ok(response)) => {
                 let age = age_in(response.metadata());
                 Ok(Answer { host: address, result: Ok(response.into_inner()), age })

@@ -2,14 +2,13 @@
 
 use crate::{
     client::call,
-    commands::admin::upgrade::require_level,
     failure::{Exit, Failure},
     reference,
     session::Session,
 };
 use clap::Args;
 use proto::{
-    Feature, VmId,
+    VmId,
     labels::Selector,
     v1::{ListVmsRequest, Vm, vm_service_client::VmServiceClient},
 };
@@ -39,9 +38,6 @@ pub struct InventoryArguments {
 /// Fails if the pool is unreachable or the named VM is not in the inventory.
 pub async fn run(arguments: InventoryArguments, session: &mut Session) -> Result<(), Failure> {
     let selector = arguments.selector.unwrap_or_default().to_string();
-    if !selector.is_empty() {
-        require_level(session, Feature::Labels, "--selector").await?;
-    }
     let request = ListVmsRequest { selector, ..ListVmsRequest::default() };
     let vms = call!(session.client, VmServiceClient, list, request).await?.vms;
     let printed = match arguments.host {

@@ -11,7 +11,6 @@ use pool_state::{
     Command, PoolState,
     alerts::Condition,
     command::{Govern, UserCommand},
-    features::Feature,
     limits::SESSION_IDLE_MS,
     state::{AccessToken, AlertKind},
 };
@@ -115,9 +114,6 @@ pub async fn signed(consensus: &Consensus, name: &str, certificate_pem: &str) {
 }
 
 async fn learn(consensus: &Consensus, name: String, ends_ms: u64) {
-    if !consensus.local().has_feature(Feature::CertificateEnds) {
-        return;
-    }
     let meta = ProposeMeta { request_id: None, principal: consensus.host_id().to_string() };
     let command = Command::User(UserCommand::UserCertificate { name, ends_ms });
     if let Err(error) = consensus.propose(command, meta).await {
@@ -162,7 +158,7 @@ impl CredentialTracker {
     pub fn note(&self, consensus: &Consensus, state: &PoolState, name: &str, certificate: &[u8]) {
         let known = state.users.get(&name.to_owned()).and_then(|user| user.certificate_ends_ms);
         let is_fine = known.is_some_and(|ends_ms| ends_ms > unix_ms().saturating_add(USER_NOTICE_MS));
-        if is_fine || !state.has_feature(Feature::CertificateEnds) {
+        if is_fine {
             return;
         }
         let Some(ends_ms) = end_of_der(certificate).filter(|ends_ms| Some(*ends_ms) > known) else { return };
@@ -186,7 +182,7 @@ pub async fn watch(context: NodeContext) {
             () = context.shutdown.cancelled() => return,
         }
         let state = context.consensus.local();
-        if !context.consensus.is_leader() || !state.has_feature(Feature::CertificateEnds) {
+        if !context.consensus.is_leader() {
             continue;
         }
         for ExpiringCertificate { user, ends_ms, .. } in

@@ -6,13 +6,12 @@ use crate::supervisor::{Ability, Gate, Supervisor, qemu_ability::QemuAbility};
 use pool_state::{
     Command,
     command::{Govern, HostCommand},
-    features::Feature,
     limits::TEXT_BYTES_MAX,
     state::{HaPolicy, Host, HostAddresses, Vm},
 };
 use poold_core::context::NodeContext;
 use poold_core::polling::{self, PollTimer};
-use proto::{ByteCount, HostCpu, LaterFeatures};
+use proto::{ByteCount, HostCpu};
 use std::{collections::BTreeMap, time::Duration};
 
 /// Polling interval for host properties that an operator may change while the daemon runs.
@@ -38,9 +37,8 @@ pub async fn run(context: NodeContext) {
     loop {
         let state = states.borrow_and_update().clone();
         let known = state.hosts.get(&me);
-        let reportable = at_feature_level(&fixed, state.settings.feature_level);
-        let due = known
-            .and_then(|host| next_update(&context, host, &reportable).or_else(|| huge_memory_update(host)));
+        let due =
+            known.and_then(|host| next_update(&context, host, &fixed).or_else(|| huge_memory_update(host)));
         let is_settled = known.is_some() && due.is_none();
         if let Some(fact) = due {
             context.report(fact).await;
@@ -51,18 +49,6 @@ pub async fn run(context: NodeContext) {
             () = context.shutdown.cancelled() => return,
         }
     }
-}
-
-/// Removes the CPU features that daemons at the pool's feature level don't know.
-fn at_feature_level(StaticFacts { cpus, cpu }: &StaticFacts, level: u32) -> StaticFacts {
-    let mut cpu = *cpu;
-    if level < Feature::ConsistentCpus.level() {
-        cpu.features = cpu.features.without_mitigations();
-    }
-    if level < Feature::LaterCpus.level() {
-        cpu.features.later = LaterFeatures::default();
-    }
-    StaticFacts { cpus: *cpus, cpu }
 }
 
 /// Returns a command that updates one outdated property of this host (CPUs, addresses or version) in the pool state, or
@@ -80,8 +66,7 @@ fn next_update(
         return Some(Command::Host(HostCommand::SetHostCpu { host, cpu: *cpu }));
     }
     let addresses = addresses(context);
-    // Report this host's storage and migration addresses only once every host supports that feature.
-    if known.addresses != addresses && context.consensus.local().has_feature(Feature::HostAddresses) {
+    if known.addresses != addresses {
         return Some(Command::Host(HostCommand::SetHostAddresses { host, addresses }));
     }
     let differs = (known.version.as_str(), known.feature_level) != (version, feature_level);
@@ -114,13 +99,10 @@ pub async fn watch_qemu(context: NodeContext) {
         let settings = context.qemu.clone();
         let checked =
             tokio::task::spawn_blocking(move || (ability.check(&settings).bounded(), ability)).await;
-        let Ok((mut qemu, same)) = checked else { return };
+        let Ok((qemu, same)) = checked else { return };
         ability = same;
         let (host, state) = (context.host, context.consensus.local());
-        if !state.has_feature(Feature::PcHardware) {
-            qemu.deprecated_types.clear();
-        }
-        if state.has_feature(Feature::Q35) && state.hosts.get(&host).is_some_and(|known| known.qemu != qemu) {
+        if state.hosts.get(&host).is_some_and(|known| known.qemu != qemu) {
             context.report(Command::Host(HostCommand::SetHostQemu { host, qemu })).await;
         }
         tokio::select! {
@@ -191,10 +173,6 @@ fn next_ability_report(
 ) -> Option<Command> {
     let (me, state) = (context.host, context.consensus.local());
     let known = state.hosts.get(&me)?.problem();
-    if !state.has_feature(Feature::AbleHosts) {
-        supervisor.set_gate(Gate::Unwatched);
-        return None;
-    }
     match &problem {
         Some(problem) => supervisor.set_gate(Gate::Closed(problem.clone())),
         None if known.is_none() => supervisor.set_gate(Gate::Open),

@@ -1,5 +1,5 @@
-//! The host agent of the daemon. It carries out the pool's decisions; all safety-critical decisions are made in
-//! `pool_state`.
+//! The host agent of the daemon. It carries out the pool's decisions; apart from the gate of a
+//! network's router, all safety-critical decisions are made in `pool_state`.
 //!
 //! ```text
 //!  state ─▶ workloads ─▶ supervisor   processes of VMs and volumes

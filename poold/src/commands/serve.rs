@@ -2,14 +2,15 @@
 
 use super::{Failure, chain};
 use crate::admission::{self, AdmissionError, StartingHost};
+use crate::conversion;
 use crate::node;
 use crate::own_addresses;
 use crate::server::{self, RunningServer, ServerOptions};
 use nix::errno::Errno;
 use nix::fcntl::{Flock, FlockArg};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
+use pool_state::PoolState;
 use pool_state::state::HostState;
-use pool_state::{PoolState, features};
 use poold_core::address_changes;
 use poold_core::config::HostConfig;
 use poold_core::config::MemoryProof;
@@ -66,6 +67,7 @@ pub async fn run(
             }
             return Err(Failure::blocked(admission::explain(&refused, &config, data)));
         }
+        Err(AdmissionError::TooOld(refusal)) => return Err(Failure::blocked(refusal.to_string())),
         Err(error) => return Err(failed(&error)),
     };
     let options = StartOptions {
@@ -117,7 +119,6 @@ pub async fn run(
         shutdown: shutdown.clone(),
     };
     tokio::spawn(warn_if_renamed(context.clone(), config.host_name.clone()));
-    let behind = level_too_old(context.clone());
     let metrics_port = metrics_port.map(|listener| (listener, config.metrics_token_file.clone()));
     let mut node = node::run(context, metrics_port).await.map_err(|error| failed(&error))?;
     let membership = tokio::spawn(MembershipTask::new(consensus.clone()).run(shutdown.clone()));
@@ -134,7 +135,7 @@ pub async fn run(
     let mut is_removed = false;
     let outcome = tokio::select! {
         outcome = wait(&consensus, &mut node, &mut server, config.feature_level()) => outcome,
-        failure = behind => Err(failure),
+        Err(refusal) = conversion::run(consensus.clone()) => Err(Failure::blocked(refusal.to_string())),
         Err(unwanted) = starts::monitor_starts(starts, consensus.clone(), config.listen) => {
             is_removed = matches!(unwanted, MustStop::Refused(_));
             Err(Failure::blocked(match unwanted {
@@ -177,22 +178,6 @@ async fn level_too_new(consensus: &Consensus, supported: u32) -> u32 {
         // The state watch closes only when Raft has failed. The caller detects that separately, so never resolve.
         Err(_) => std::future::pending().await,
     }
-}
-
-/// Returns a failure if the pool's feature level is too old for this release, and otherwise never returns. Waits for
-/// the Raft log to be replayed first, since that may raise the level.
-async fn level_too_old(context: NodeContext) -> Failure {
-    if context.caught_up().await {
-        let level = context.consensus.local().settings.feature_level;
-        if level < features::OLDEST {
-            let remedy = features::upgrade_instructions(features::OLDEST);
-            return Failure::blocked(format!(
-                "the pool is at feature level {level}, and this version requires at least {}: {remedy}",
-                features::OLDEST
-            ));
-        }
-    }
-    std::future::pending().await
 }
 
 /// Warns if the host name in the configuration differs from the pool's, since a host can't be renamed that way.

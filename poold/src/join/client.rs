@@ -184,14 +184,19 @@ async fn redeem(
         Err(error @ JoinError::Unreachable { .. }) => return Err(explain_unreachable(token, error).await),
         connected => connected?,
     };
-    let mut request = request.clone();
-    let mut preflight = client.preflight_join(request.clone()).await.map_err(refused)?.into_inner();
-    if let Some(level) = preflight.problems.iter().find_map(|problem| accepted_level(problem)) {
-        // The daemon reports its real level when it starts.
-        request.feature_level = request.feature_level.min(level);
-        preflight = client.preflight_join(request.clone()).await.map_err(refused)?.into_inner();
-    }
+    let request = request.clone();
+    let preflight = client.preflight_join(request.clone()).await.map_err(refused)?.into_inner();
     let (mut problems, token_refused) = (preflight.problems, preflight.token_refused);
+    if problems.is_empty() {
+        // A pool that would admit a host of an older level is itself below the oldest level of this version.
+        let older = JoinRequest { feature_level: features::OLDEST - 1, answers: false, ..request.clone() };
+        if client.preflight_join(older).await.map_err(refused)?.into_inner().problems.is_empty() {
+            problems.push(format!(
+                "the pool is below feature level {}: upgrade its hosts first",
+                features::OLDEST
+            ));
+        }
+    }
     let obstacles = reach::obstacles(&preflight.peers, request.witness).await;
     let may_pass = problems.is_empty() && obstacles.iter().all(|obstacle| obstacle.may_pass);
     problems.extend(obstacles.into_iter().map(|obstacle| obstacle.sentence));
@@ -201,14 +206,6 @@ async fn redeem(
     check_large_messages(&mut client, &request).await?;
     save()?;
     Ok(client.join(request).await.map_err(refused)?.into_inner())
-}
-
-/// Returns the highest feature level that the pool accepts, if `problem` refuses this host as too new although it
-/// supports the pool's level. Released versions give their pool's level only in this text.
-fn accepted_level(problem: &str) -> Option<u32> {
-    let (_, rest) = problem.strip_prefix("its poold has feature level ")?.split_once(", the pool ")?;
-    let level: u32 = rest.split_once(':')?.0.parse().ok()?;
-    (features::OLDEST..=features::NEWEST).contains(&level).then(|| level + features::SKEW_MAX)
 }
 
 /// Checks whether the pool seems unreachable because of a very small path MTU, which already breaks the TLS handshake.
@@ -304,15 +301,6 @@ mod tests {
         });
         let is_joined = joined.await.is_ok();
         (made, is_joined)
-    }
-
-    #[test]
-    fn a_host_offers_a_lower_level_only_to_a_pool_that_it_supports() {
-        for (pool, offered) in [(3, None), (4, Some(6)), (u32::MAX, None)] {
-            let problem = format!("its poold has feature level 7, the pool {pool}: upgrade the pool's hosts");
-            assert_eq!(accepted_level(&problem), offered);
-        }
-        assert_eq!(accepted_level("/dev/kvm is missing"), None);
     }
 
     #[tokio::test]

@@ -213,7 +213,7 @@ impl Pool {
     }
 
     pub(crate) fn start(&mut self, vm: VmId, host: Option<HostId>) -> TaskId {
-        let Outcome::Task(task) = self.accept(Command::Vm(VmCommand::StartVm { vm, host })) else {
+        let Outcome::Task(task) = self.accept(Command::Vm(VmCommand::start(vm, host))) else {
             panic!("a start answers with its task")
         };
         task

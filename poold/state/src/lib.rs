@@ -18,41 +18,37 @@
 //!   its disks.
 //! - [`safety`]: the rules that keep data safe, by name.
 //! - [`features`]: feature levels, which hide newer commands from older daemons. [`form`]: state encodings that older
-//!   daemons can read.
+//!   daemons can read. [`replay`]: the rules of older releases, and the conversion of their pools.
 //! - [`balance`], [`capacity`], [`quorum`], [`explain`]: answers to operators' questions about placement and host
 //!   failures. [`timing`], [`limits`]: intervals and bounds.
 //!
 //! Invariants: `apply` is deterministic; a rejected entry changes nothing but the revision; cloning the state is cheap.
 //! Heartbeats, statistics and progress deliberately never enter the log.
 
+mod analysis;
 pub(crate) mod apply;
-mod content_hash;
 #[cfg(test)]
 mod fixture;
 mod phases;
 mod queries;
+pub mod replay;
 pub mod resolve;
 pub mod zones;
 
 pub mod alerts;
-pub mod capacity;
 pub mod command;
 pub mod entry;
-pub mod explain;
 pub mod features;
 pub mod form;
 pub mod invariants;
 pub mod lease;
 pub mod limits;
-mod named;
 pub mod outcome;
 pub mod planner;
 pub mod plural;
-pub mod quorum;
 pub mod reconcile;
 pub mod recovery;
 pub mod redundancy;
-mod rehearsal;
 pub mod rejection;
 pub mod safety;
 pub mod scope;
@@ -62,9 +58,9 @@ pub mod state;
 pub mod stored;
 mod thread_safe;
 pub mod timing;
-mod wording;
 pub mod workload;
 
+pub use analysis::{capacity, explain, quorum};
 pub use apply::placement::balance;
 pub use apply::{DrainBlocker, DrainPlan, PlacementPurpose, Rank, Reserved};
 pub use command::Command;

@@ -1,7 +1,6 @@
 //! Lookups and values derived from the pool state, such as a VM's displayed state and reserved memory.
 
 use crate::{
-    features::Feature,
     rejection::{ObjectKind, Rejection, VmRejection},
     state::{Desired, HaPolicy, Host, HostState, PoolState, StartCause, Vm, VmState},
 };
@@ -179,8 +178,7 @@ impl PoolState {
         match (self.vm_state(vm), &vm.problem) {
             (VmState::Importing, _) => VmRejection::Importing { vm: name }.into(),
             (VmState::Suspended, _) => VmRejection::Suspended { vm: name }.into(),
-            // Return `HasFailed` only if the pool's feature level includes it, because older hosts can't decode it.
-            (VmState::Failed, Some(problem)) if self.has_feature(Feature::NamedObstacles) => {
+            (VmState::Failed, Some(problem)) => {
                 VmRejection::HasFailed { vm: name, problem: problem.clone() }.into()
             }
             _ => Rejection::VmIsStopped { vm: name },

@@ -4,7 +4,6 @@
 //! drained or lost starts degraded, and the planner adds the missing replicas later.
 
 use crate::{
-    features::Feature,
     limits::STORE_REPLICAS_PERCENT_MAX,
     state::{DiskMaintenance, Host, HostState, PoolState, StoreSpace, Volume},
 };
@@ -108,10 +107,7 @@ pub fn below_default(state: &PoolState) -> Option<String> {
 /// Returns the warning about volumes with too few replicas ([`below_default`]), with its remedy.
 #[must_use]
 pub fn warning(state: &PoolState) -> Option<String> {
-    let remedy = match state.has_feature(Feature::WantedReplicas) {
-        true => "run `poolctl volume raise-replicas`",
-        false => "run `poolctl volume set NAME --replicas N` for each",
-    };
+    let remedy = "run `poolctl volume raise-replicas`";
     below_default(state).map(|problem| format!("{problem}; {remedy}"))
 }
 
@@ -124,10 +120,7 @@ pub fn shortage(state: &PoolState) -> Option<String> {
     if absent.is_empty() || available >= wanted as usize {
         return None;
     }
-    let outlook = match state.has_feature(Feature::WantedReplicas) {
-        true => "the pool adds the others afterwards",
-        false => "raise their number afterwards with `poolctl volume set NAME --replicas N`",
-    };
+    let outlook = "the pool adds the others afterwards";
     let hosts = unavailable(&absent);
     Some(format!("new volumes have only {available} of {wanted} replicas while {hosts}; {outlook}"))
 }

@@ -4,7 +4,6 @@
 use pool_state::{
     Command, PoolState, Rejection,
     command::{IsrChange, VolumeCommand, VolumeStart},
-    features::Feature,
     state::{SnapshotState, Volume},
 };
 use storage::{
@@ -76,8 +75,7 @@ pub fn attachment(
             let (secret, size) = (secret.clone(), volume.size);
             let vm = volume.attached_to.and_then(|vm| state.vms.get(&vm));
             let is_read_once = vm.is_some_and(|vm| vm.memory_volume() == Some(volume.id));
-            let carries_damage = state.has_feature(Feature::SharingResyncs);
-            Ok(Attachment { epoch, secret, size, history, is_read_once, carries_damage })
+            Ok(Attachment { epoch, secret, size, history, is_read_once })
         }
         _ => {
             let cause =
@@ -91,7 +89,7 @@ pub fn attachment(
 /// another replica. Returns `None` if `clone` is not such a volume.
 fn kin(state: &PoolState, clone: &Volume, me: StoreId) -> Option<RelatedVolumes> {
     let has_source = state.serving_members(clone).any(|member| member.store != me);
-    if clone.origin.is_none() || !has_source || !state.has_feature(Feature::SharingResyncs) {
+    if clone.origin.is_none() || !has_source {
         return None;
     }
     let is_awaited = state.awaits_relative(clone, me);

@@ -82,14 +82,8 @@ impl Authority for RemotePool {
         // Report the replica as never opened before, because this example's only owner creates a new volume on every
         // run.
         let history = ReplicaHistory::Blank;
-        let attachment = Attachment {
-            epoch: EPOCH,
-            secret: SECRET,
-            size: self.size,
-            history,
-            is_read_once: false,
-            carries_damage: true,
-        };
+        let attachment =
+            Attachment { epoch: EPOCH, secret: SECRET, size: self.size, history, is_read_once: false };
         Box::pin(async move { Ok(attachment) })
     }
 

@@ -57,8 +57,6 @@ pub enum ResyncObstacle {
     TooSlow,
     /// The replica failed a step of the resync.
     Failed,
-    /// A block is damaged on all in-sync replicas, and the pool's feature level does not allow copying it as damaged.
-    NeedsUpgrade,
 }
 
 impl ResyncObstacle {
@@ -78,9 +76,6 @@ impl fmt::Display for ResyncObstacle {
             Self::AwaitsOrigin => "it waits until its origin has been copied to the same disk",
             Self::TooSlow => "its disk or network is too slow for the volume's writes",
             Self::Failed => "its store failed a step of the resync",
-            Self::NeedsUpgrade => {
-                "a block is damaged on every in-sync replica, and copying the rest needs feature level 6"
-            }
         })
     }
 }

@@ -5,14 +5,14 @@ use super::core::Generation;
 use super::dialer::{CONNECT_TIMEOUT, Dialer};
 use crate::frames::{FRAMES_MAX, Frame, FrameReader, FrameWriter, WriteChunks};
 use crate::incoming::{Buffered, Incoming};
-use crate::wire::{Answer, Request, Response, VERSION_6_OFFER, VERSION_7_OFFER, WIRE_VERSION};
+use crate::wire::{Request, Response, VERSION_6_OFFER, VERSION_7_OFFER, WIRE_VERSION};
 use bytes::Bytes;
 use socket2::SockRef;
 use sockets::{Pacing, QuietStream, StreamReader};
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 use tokio::net::UnixStream;
 use tokio::sync::mpsc;
@@ -152,27 +152,18 @@ impl LinkTask {
         let generation = Generation(self.generations.fetch_add(1, Ordering::Relaxed));
         let frames = FrameSender(frames);
         self.report(generation, LinkEventKind::Up { incarnation, frames }).await;
-        // The newest wire version of the replica. It announces this before its attach response, so the value is set
-        // before any request depends on it.
-        let version = AtomicU32::new(WIRE_VERSION);
         let result = tokio::select! {
-            result = self.send_all(write, outbox, generation, &version) => result,
-            result = self.receive(&mut read, generation, &version) => result,
+            result = self.send_all(write, outbox) => result,
+            result = self.receive(&mut read, generation) => result,
         };
         self.report(generation, LinkEventKind::Down).await;
         result
     }
 
-    async fn receive(
-        &self,
-        read: &mut FrameReader<impl Incoming>,
-        generation: Generation,
-        version: &AtomicU32,
-    ) -> io::Result<()> {
+    async fn receive(&self, read: &mut FrameReader<impl Incoming>, generation: Generation) -> io::Result<()> {
         loop {
             let first: Frame<Response> = read.next().await?;
-            if let Response::Answer { id: id @ (VERSION_6_OFFER | VERSION_7_OFFER), .. } = first.header {
-                version.store(if id == VERSION_7_OFFER { 7 } else { 6 }, Ordering::Relaxed);
+            if let Response::Answer { id: VERSION_6_OFFER | VERSION_7_OFFER, .. } = first.header {
                 continue;
             }
             let mut frames = vec![first];
@@ -189,8 +180,6 @@ impl LinkTask {
         &self,
         mut write: FrameWriter<impl WriteChunks>,
         mut outbox: mpsc::UnboundedReceiver<(Request, Bytes)>,
-        generation: Generation,
-        version: &AtomicU32,
     ) -> io::Result<()> {
         let mut frames = Vec::with_capacity(FRAMES_MAX);
         let mut last_copy = None;
@@ -201,17 +190,7 @@ impl LinkTask {
             last_copy = last_copy.filter(|time| time.elapsed() < RESYNC_LINGER);
             self.pacing.set(last_copy.is_some());
             for (request, data) in frames.drain(..) {
-                match request.needs_version().filter(|(needed, _)| *needed > version.load(Ordering::Relaxed))
-                {
-                    None => write.push(&request, &data),
-                    // Refuse the request locally: a replica with an older protocol version would close the connection
-                    // on receiving it.
-                    Some((_, id)) => {
-                        let header = Response::Answer { id, answer: Answer::needs_upgrade() };
-                        let refusal = vec![Frame { header, data: Bytes::new() }];
-                        self.report(generation, LinkEventKind::Frames(refusal)).await;
-                    }
-                }
+                write.push(&request, &data);
             }
             self.sent.fetch_add(write.flush().await?, Ordering::Relaxed);
         }

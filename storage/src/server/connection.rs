@@ -52,8 +52,6 @@ pub(super) struct Connection {
     owner: Option<Owner>,
     /// Whether reads bypass the page cache, because the owner's attachment declares that each block is read only once.
     is_read_once: bool,
-    /// Whether the owner's latest attachment allows it to store blocks that are marked as damaged.
-    carries_damage: bool,
     marks: Arc<watch::Sender<Watermark>>,
     concurrent_permits: Arc<Semaphore>,
     copy_permits: Arc<Semaphore>,
@@ -76,7 +74,6 @@ impl Connection {
             shared,
             owner: None,
             is_read_once: false,
-            carries_damage: false,
             marks,
             concurrent_permits: beside,
             copy_permits: Arc::new(Semaphore::new(COPIES_MAX)),
@@ -199,14 +196,12 @@ impl Connection {
         }
     }
 
-    /// Fetches the owner's `Attachment` from the pool again, because the volume may have grown or the pool's feature
-    /// level may have been raised since the owner attached.
+    /// Fetches the owner's `Attachment` from the pool again, because the volume may have grown since the owner attached.
     async fn refresh_attachment(&mut self, mut owner: Owner) -> Owner {
         let attachment = self.shared.authority.attachment(owner.volume, owner.session.epoch).await;
         if let Ok(attachment) = attachment {
             owner.blocks = owner.blocks.max(attachment.size.0 / BLOCK_BYTES as u64);
             self.owner = Some(owner);
-            self.carries_damage = attachment.carries_damage;
         }
         owner
     }
@@ -224,9 +219,6 @@ impl Connection {
             Work::Stream(kind) => {
                 stream.push(kind);
                 Ok(())
-            }
-            Work::Op { id, kind: OpKind::CopyDamaged { .. } } if !self.carries_damage => {
-                send(answers, Response::Answer { id, answer: Answer::needs_upgrade() }, Bytes::new()).await
             }
             Work::Op { id, kind: kind @ OpKind::Copy { .. } } => {
                 self.submit(stream).await;

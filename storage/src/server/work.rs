@@ -220,8 +220,7 @@ impl Owner {
             | Request::Verify { .. }
             | Request::CopyDamaged { .. }
             | Request::Begin { .. } => {
-                // Always reload the attachment for these rare requests, because they either cover the whole volume or
-                // depend on the pool's feature level.
+                // Always reload the attachment for these rare requests, instead of checking their range.
                 return false;
             }
             _ => return true,

@@ -111,14 +111,7 @@ impl Pool {
         let is_in_sync = self.isr.iter().any(|member| member.store == store);
         let was_opened = self.history.iter().any(|epoch| epoch.start.is_some());
         let history = if is_in_sync && was_opened { ReplicaHistory::Opened } else { ReplicaHistory::Blank };
-        Ok(Attachment {
-            epoch,
-            secret: secret(epoch),
-            size: self.size,
-            history,
-            is_read_once: false,
-            carries_damage: true,
-        })
+        Ok(Attachment { epoch, secret: secret(epoch), size: self.size, history, is_read_once: false })
     }
 
     /// Applies an owner's proposal to start an epoch or change the in-sync set, and returns the volume's new state.

@@ -26,7 +26,6 @@ fn stall(obstacle: ResyncObstacle) -> Stall {
         ResyncObstacle::NoSource => Stall::NoSource,
         ResyncObstacle::AwaitsOrigin => Stall::AwaitsOrigin,
         ResyncObstacle::TooSlow => Stall::TooSlow,
-        ResyncObstacle::NeedsUpgrade => Stall::NeedsUpgrade,
         ResyncObstacle::Failed => Stall::Failed,
     }
 }

@@ -88,9 +88,7 @@ impl World {
         let engine =
             Engine::open(Arc::new(disk.clone()), Promises::new(disk.clone()), Checkpoints::new(disk));
         let engine = slot.engine.insert(engine.unwrap_or_else(|error| panic!("{store}: {error}")));
-        if self.state.has_feature(pool_state::features::Feature::StoreJournals) {
-            engine.upgrade_format().unwrap();
-        }
+        engine.upgrade_format().unwrap();
         self.connect_to(store);
     }
 

@@ -384,14 +384,14 @@ impl World {
             }
         });
         if let Some(vm) = vm {
-            self.ask_pool(VmCommand::StartVm { vm, host: None });
+            self.ask_pool(VmCommand::start(vm, None));
         }
     }
 
     /// Stops a running VM, or deletes a stopped VM and keeps its disks.
     pub(crate) fn stop_vm(&mut self, vm: VmId, mode: StopMode) {
         if self.ask_pool(VmCommand::DeleteVm { vm }).is_none()
-            && self.ask_pool(VmCommand::StopVm { vm, mode }).is_some()
+            && self.ask_pool(VmCommand::stop(vm, mode)).is_some()
         {
             self.wait_for(|world| world.state.vms.get(&vm).is_none_or(|vm| vm.placement.is_none()));
         }

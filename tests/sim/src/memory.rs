@@ -1,6 +1,5 @@
 //! Simulated guest memory: a few pages that the guest dirties while a migration copies them.
 
-use migrate::wire::WireVersion;
 use migrate::{FaultSink, PAGE_BYTES, PageBitmap, PausedVm, SourceVm, TargetVm, TrackedSince, VmError};
 use std::ops::Range;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -173,7 +172,7 @@ impl SourceVm for Memory {
         Err(VmError::new("stop", "memory alone has nothing to stop"))
     }
 
-    fn save_state(&self, _: WireVersion) -> Result<Vec<u8>, VmError> {
+    fn save_state(&self) -> Result<Vec<u8>, VmError> {
         Ok(self.content().registers.to_le_bytes().to_vec())
     }
 

@@ -46,8 +46,7 @@ impl World {
         let disks: Vec<VolumeId> =
             self.state.vms.get(&vm).into_iter().flat_map(|vm| vm.running_spec().volumes()).collect();
         let name = format!("s{}", self.fresh());
-        let Some(Outcome::Task(task)) = self.ask_pool(VmCommand::SnapshotVm { vm, name, freeze: false })
-        else {
+        let Some(Outcome::Task(task)) = self.ask_pool(VmCommand::snapshot(vm, name, false)) else {
             return;
         };
         // Record the snapshot's expected contents only if its task succeeds in time. A delayed snapshot would include
@@ -103,7 +102,7 @@ impl World {
     /// Force-stops a VM if necessary, and returns whether it has stopped.
     pub(crate) fn has_stopped(&mut self, vm: VmId) -> bool {
         let is_stopped = |vm: Option<&Vm>| vm.is_none_or(|vm| vm.placement.is_none());
-        let stop = VmCommand::StopVm { vm, mode: StopMode::Force };
+        let stop = VmCommand::stop(vm, StopMode::Force);
         is_stopped(self.state.vms.get(&vm))
             || self.ask_pool(stop).is_some() && self.wait_for(|world| is_stopped(world.state.vms.get(&vm)))
     }

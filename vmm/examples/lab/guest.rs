@@ -14,7 +14,7 @@ use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 use types::limits::BLOCK_BYTES;
 use types::{ByteCount, PageIndex};
-use vmm::{BootConfig, GuestExit, Machine, MachineConfig, MachineState, Memory, StateVersion};
+use vmm::{BootConfig, GuestExit, Machine, MachineConfig, MachineState, Memory};
 
 /// Timeout for expected guest output. Under two levels of emulation, guest work takes seconds, and many times longer on
 /// a busy host.
@@ -126,7 +126,7 @@ impl Guest {
         let stopped = Instant::now();
         self.machine.pause()?;
         ensure!(self.machine.drain(Instant::now() + GUEST_TIMEOUT), "the devices do not come to rest");
-        let state = self.machine.save()?.encode(StateVersion::NEWEST)?;
+        let state = self.machine.save()?.encode()?;
         let last_pages = self.copy_dirty(&from, &to)?;
         next.machine.load(&MachineState::decode(&state)?)?;
         let downtime = stopped.elapsed();

@@ -2,7 +2,6 @@
 
 use super::*;
 use crate::cpu::reset::{MSR_MISC_ENABLE, MSR_MTRR_DEFAULT_TYPE, write_msr};
-use crate::state::StateVersion;
 use std::sync::mpsc;
 use types::ByteCount;
 
@@ -29,7 +28,7 @@ fn booted(version: MachineVersion) -> Machine {
 
 /// Creates a machine from another's saved state, as after a migration or a suspend.
 fn restored(from: &Machine) -> Machine {
-    let bytes = from.save().unwrap().encode(StateVersion::NEWEST).unwrap();
+    let bytes = from.save().unwrap().encode().unwrap();
     let machine = machine(from.version);
     machine.load(&MachineState::decode(&bytes).unwrap()).unwrap();
     machine

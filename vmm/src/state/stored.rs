@@ -66,7 +66,6 @@ pub fn read(bytes: &[u8], pages: u64) -> Result<MachineState, StateError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::state::StateVersion;
 
     const STORED: &[u8] = include_bytes!("promised/stored-1.machine");
 
@@ -78,7 +77,7 @@ mod tests {
     fn a_machine_that_was_stored_by_the_first_release_that_could_is_read_for_ever() {
         let state = read(STORED, pages()).unwrap();
         assert_eq!(state.vcpus.len(), 1);
-        let again = write(&state.encode(StateVersion::V5).unwrap(), pages());
+        let again = write(&state.encode().unwrap(), pages());
         assert!(again == STORED, "what is stored is written otherwise than it was promised");
     }
 

@@ -19,7 +19,7 @@ use std::time::{Duration, Instant};
 use support::{BrokenDisk, PATIENCE, RamDisk, Rig, wait};
 use types::PageIndex;
 use types::limits::BLOCK_BYTES;
-use vmm::{BootConfig, BootError, GuestExit, MachineError, MachineState, StateVersion};
+use vmm::{BootConfig, BootError, GuestExit, MachineError, MachineState};
 
 const MIB: u64 = 1 << 20;
 
@@ -134,14 +134,14 @@ fn no_vcpu_runs_past_the_lease() {
 }
 
 /// Migrates a paused machine's memory and state into a new machine.
-fn hop(rig: &Rig, memory: u64, disks: Vec<Arc<dyn BlockBackend>>, version: StateVersion) -> Rig {
-    hop_into(rig, Rig::new(memory, disks), version)
+fn hop(rig: &Rig, memory: u64, disks: Vec<Arc<dyn BlockBackend>>) -> Rig {
+    hop_into(rig, Rig::new(memory, disks))
 }
 
 /// Migrates a paused machine's memory and state into the existing machine `next`.
-fn hop_into(rig: &Rig, next: Rig, version: StateVersion) -> Rig {
+fn hop_into(rig: &Rig, next: Rig) -> Rig {
     let saving = Instant::now();
-    let bytes = rig.machine.save().unwrap().encode(version).unwrap();
+    let bytes = rig.machine.save().unwrap().encode().unwrap();
     let saved = saving.elapsed();
     let (from, to) = (rig.machine.memory(), next.machine.memory());
     let mut page = [0; BLOCK_BYTES];
@@ -162,12 +162,11 @@ fn a_machine_goes_on_in_another_one_with_its_memory_and_state() {
     let disk = RamDisk::new(8 << 20);
     let mut rig = Rig::with_probe(96 * MIB, "wss=8M disk=1", vec![disk.clone()]);
     rig.machine.resume();
-    // Alternate between versions of the saved state's format, as migrations do during a rolling upgrade.
-    for version in [StateVersion::V5, StateVersion::V4, StateVersion::V5] {
+    for _ in 0..3 {
         rig.wait_beats(2);
         rig.machine.pause().unwrap();
         drain(&rig);
-        rig = hop(&rig, 96 * MIB, vec![disk.clone()], version);
+        rig = hop(&rig, 96 * MIB, vec![disk.clone()]);
         rig.machine.resume();
     }
     rig.wait_beats(2);
@@ -183,7 +182,7 @@ fn a_hop_does_no_access_to_a_device_twice() {
     for _ in 0..30 {
         rig.wait_beats(1);
         rig.machine.pause().unwrap();
-        rig = hop(&rig, 8 * MIB, vec![], StateVersion::NEWEST);
+        rig = hop(&rig, 8 * MIB, vec![]);
         rig.machine.resume();
     }
     rig.wait_beats(1);

@@ -17,7 +17,7 @@ use virtio_bindings::virtio_ring::VIRTIO_RING_F_EVENT_IDX;
 use vm_memory::{Bytes as _, GuestAddress};
 use vmm::virtio::net::Tap;
 use vmm::virtio::{BlockDevice, EntropyDevice, Interrupt, MmioTransport, NetDevice, VirtioDevice};
-use vmm::{BootConfig, MachineState, Memory, StateVersion};
+use vmm::{BootConfig, MachineState, Memory};
 use vmm_sys_util::eventfd::{EFD_NONBLOCK, EventFd};
 
 const MIB: u64 = 1 << 20;
@@ -299,19 +299,14 @@ fn no_state_harms_the_machine_that_loads_it() {
     rig.wait_beats(1);
     rig.machine.pause().unwrap();
     let target = Rig::new(16 * MIB, vec![RamDisk::new(8 << 20)]);
-    for version in [StateVersion::V4, StateVersion::V5] {
-        let good = rig.machine.save().unwrap().encode(version).unwrap();
-        let mut loaded = 0;
-        for seed in 0..3_000 {
-            let Ok(state) = MachineState::decode(&corrupted(&good, seed)) else { continue };
-            loaded += u32::from(target.machine.load(&state).is_ok());
-            assert!(state.encode(StateVersion::NEWEST).is_ok(), "{version:?}, seed {seed}");
-        }
-        assert!(
-            loaded > 100,
-            "{version:?}: only {loaded} states were still readable: the test looks at nothing"
-        );
+    let good = rig.machine.save().unwrap().encode().unwrap();
+    let mut loaded = 0;
+    for seed in 0..3_000 {
+        let Ok(state) = MachineState::decode(&corrupted(&good, seed)) else { continue };
+        loaded += u32::from(target.machine.load(&state).is_ok());
+        assert!(state.encode().is_ok(), "seed {seed}");
     }
+    assert!(loaded > 100, "only {loaded} states were still readable: the test looks at nothing");
 }
 
 #[test]

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, mpsc};
 use types::{ByteCount, MachineVersion, PageIndex, limits::BLOCK_BYTES};
 use vmm::state::stored;
-use vmm::{Machine, MachineConfig, MachineError, StateVersion};
+use vmm::{Machine, MachineConfig, MachineError};
 
 /// Creates a PCI machine with its disks at these positions.
 fn rig(disks: Vec<Arc<dyn BlockBackend>>, places: &[u8]) -> Rig {
@@ -24,7 +24,7 @@ fn the_probe_works_with_its_disk_on_the_bus_and_moves_with_it() {
         here.wait_beats(2);
         here.machine.pause().unwrap();
         drain(&here);
-        here = hop_into(&here, rig(vec![disk.clone()], &[3]), StateVersion::V5);
+        here = hop_into(&here, rig(vec![disk.clone()], &[3]));
         here.machine.resume();
     }
     here.wait_beats(2);
@@ -34,11 +34,9 @@ fn the_probe_works_with_its_disk_on_the_bus_and_moves_with_it() {
 }
 
 #[test]
-fn a_state_goes_to_no_machine_with_another_bus_and_into_no_old_version() {
+fn a_state_goes_to_no_machine_with_another_bus() {
     let here = rig(vec![], &[]).booting("wss=4K disk=0");
     let state = here.machine.save().unwrap();
-    let error = state.encode(StateVersion::V4).unwrap_err().to_string();
-    assert!(error.contains("a PCI bus") && error.contains("install the newer release"), "{error}");
     let error = Rig::new(64 * MIB, vec![]).machine.load(&state).unwrap_err().to_string();
     assert!(error.contains("booted with a PCI bus"), "{error}");
     let missing = rig(vec![RamDisk::new(1 << 20)], &[5]).machine.save().unwrap();
@@ -83,7 +81,7 @@ fn a_guest_whose_disk_is_pulled_gets_errors_for_what_it_asks_and_goes_on_also_el
     here.machine.pause().unwrap();
     drain(&here);
     // The guest keeps sending requests to the removed disk, and waits for each completion.
-    let there = hop_into(&here, rig(vec![], &[]), StateVersion::V5);
+    let there = hop_into(&here, rig(vec![], &[]));
     there.machine.resume();
     there.wait_beats(2);
 }
@@ -148,7 +146,7 @@ fn a_machine_is_stored_with_everything_it_can_have() {
     drain(&here);
     let pages = here.machine.memory().page_count();
     assert!(pages * BLOCK_BYTES as u64 > 128 * MIB, "the room for memory counts");
-    let state = here.machine.save().unwrap().encode(StateVersion::V5).unwrap();
+    let state = here.machine.save().unwrap().encode().unwrap();
     let bytes = stored::write(&state, pages);
     if std::env::var_os("UPDATE_SAMPLES").is_some() {
         let sample = concat!(env!("CARGO_MANIFEST_DIR"), "/src/state/promised/stored-1.machine");

@@ -2,7 +2,7 @@
 
 use std::sync::mpsc;
 use vmm::virtio::SeedState;
-use vmm::{Machine, MachineConfig, MachineState, Seed, StateError, StateVersion};
+use vmm::{Machine, MachineConfig, MachineState, Seed};
 
 fn machine(text: Option<&str>) -> Machine {
     let disk = |text: &str| SeedState::new(1 << 20, 4096, [(4096, text.as_bytes().to_vec())]);
@@ -13,14 +13,14 @@ fn machine(text: Option<&str>) -> Machine {
 }
 
 fn has(state: &MachineState, text: &str) -> bool {
-    let bytes = state.encode(StateVersion::V5).unwrap();
+    let bytes = state.encode().unwrap();
     bytes.windows(text.len()).any(|window| window == text.as_bytes())
 }
 
 #[test]
 fn a_guest_keeps_the_settings_that_it_has_booted_with() {
     let state = machine(Some("old settings")).save().unwrap();
-    let state = MachineState::decode(&state.encode(StateVersion::V5).unwrap()).unwrap();
+    let state = MachineState::decode(&state.encode().unwrap()).unwrap();
     let next = machine(Some("settings of a newer release"));
     next.load(&state).unwrap();
     let moved = next.save().unwrap();
@@ -31,11 +31,6 @@ fn a_guest_keeps_the_settings_that_it_has_booted_with() {
 #[test]
 fn who_has_no_room_for_a_seed_disk_refuses_the_machine() {
     let state = machine(Some("settings")).save().unwrap();
-    let refused = state.encode(StateVersion::V4).unwrap_err();
-    assert!(
-        matches!(&refused, StateError::TooOld { .. }) && refused.to_string().contains("a seed disk"),
-        "{refused}"
-    );
     let refused = machine(None).load(&state).unwrap_err().to_string();
     assert!(refused.contains("devices"), "{refused}");
     assert_eq!(machine(None).seed_reads(), None);

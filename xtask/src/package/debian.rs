@@ -21,7 +21,7 @@ const MAINTAINER: [(&str, &str); 2] =
     [("DEBFULLNAME", "The developers of the pool"), ("DEBEMAIL", "pool@packages.invalid")];
 
 /// Names of the maintainer scripts that dpkg runs.
-const SCRIPTS: [&str; 3] = ["postinst", "prerm", "postrm"];
+const SCRIPTS: [&str; 4] = ["preinst", "postinst", "prerm", "postrm"];
 
 /// The host's data directory. It is private, because its keys control the pool.
 const DATA: &str = "var/lib/poold";

@@ -27,6 +27,7 @@ pub fn pack(packer: &Packer<'_>) -> Result<PathBuf> {
     fs::remove_dir(tree.join(ZSH).parent().context("the file has no parent directory")?)?;
     fs::rename(tree.join("usr"), tree.join("files")).context("name the files")?;
     copy(&workspace_dir().join("poold/dist/install.sh"), &tree.join("install.sh"))?;
+    copy(&workspace_dir().join("poold/dist/debian/preinst"), &tree.join("check-upgrade"))?;
     copy(&workspace_dir().join("LICENSE"), &tree.join("LICENSE"))?;
     output(Command::new("chmod").args(["-R", "u=rwX,go=rX"]).arg(&tree))?;
     let to = packer.folder.join(format!("{name}.tar.gz"));

@@ -93,7 +93,7 @@ const UNIT_TOOLS: &[&str] = &[
     IMAGE_TOOLS,
     Q35,
     "qemu-img nbdkit python3 bsdtar xorriso grub-emu gpg-agent gpgv tinyproxy /bin/busybox",
-    "mmdebstrap restic garage jq /usr/share/zoneinfo/Europe/Berlin",
+    "mmdebstrap restic garage jq zstd /usr/share/zoneinfo/Europe/Berlin",
 ];
 
 /// The clients and servers that the end-to-end tests run against a pool.
@@ -256,8 +256,8 @@ static STEPS: &[Step] = &[
     .long(),
     release_step("long-footprint", "the memory of the release programs", || long_matching(FOOTPRINT))
         .only_with_kvm(),
-    Step::new("long-released", "compatibility with the programs of all releases", || {
-        released::run_older(&programs())
+    Step::new("long-released", "the programs of the previous release, and the refusal of older ones", || {
+        released::run_at_length(&programs())
     })
     .needs(PROGRAMS)
     .tools(RELEASED_TOOLS)
@@ -276,9 +276,7 @@ static STEPS: &[Step] = &[
         .needs(PROGRAMS)
         .long(),
     Step::new("long-kubernetes", lab::kubernetes::ABOUT, lab::kubernetes::run).needs(TESTS).long(),
-    Step::new("long-packages", "the packages in clean Debian 12 and 13", || package::at_length(&programs()))
-        .needs(PROGRAMS)
-        .long(),
+    Step::new("long-packages", "the packages in clean Debian 12 and 13", package::at_length).long(),
     Step::new("long-browser", "all journeys through the web console", || web::visit_at_length(&programs()))
         .tools(BROWSER_TOOLS)
         .needs(PROGRAMS)
@@ -436,6 +434,7 @@ fn long_q35(filters: &[&str]) -> Result<()> {
     install(END_TO_END_TOOLS)?;
     install(&["virtualenv"])?;
     ["debian", "installer", "memtest"].into_iter().try_for_each(machine::prepare_recipe)?;
+    suites::check_filters(&filters[..1])?;
     suites::end_to_end(&END_TO_END, &[&["--ignored"], filters].concat())
 }
 

@@ -3,6 +3,7 @@
 mod allowed;
 mod circles;
 mod crates;
+mod features;
 mod links;
 mod source;
 mod words;
@@ -80,6 +81,7 @@ pub fn run() -> Result<()> {
     links::check(&pages, &sources, |path| root.join(path).exists(), &mut wrong);
     check_documents(&root, &mut wrong)?;
     check_members(&root, &mut wrong)?;
+    features::check(&sources, &mut wrong);
     if !wrong.is_empty() {
         bail!("{}", wrong.join("\n"));
     }

@@ -370,12 +370,6 @@ impl CpuProfile {
     /// All CPU profiles.
     pub const ALL: [Self; 5] = [Self::HostCommon, Self::Level2, Self::Level2Aes, Self::Level3, Self::Host];
 
-    /// Returns whether hosts that run release 0.1 support this CPU profile.
-    #[must_use]
-    pub fn is_released(self) -> bool {
-        self != Self::Level2Aes
-    }
-
     /// Returns the profile's name as operators type it.
     #[must_use]
     pub fn as_str(self) -> &'static str {

@@ -1,4 +1,4 @@
-//! The rules of settings: key, range, feature level, and when a change takes effect.
+//! The rules of settings: key, range, and when a change takes effect.
 //!
 //! The pool state enforces the table. `poolctl` and the web console read it to check input and to predict effects.
 //! Rules that relate several settings, or a setting and the state, belong to the pool state.

@@ -1,6 +1,5 @@
 //! A row of the table of settings.
 
-use crate::Feature;
 use std::fmt;
 
 /// The time at which a changed setting takes effect on a running VM.
@@ -46,8 +45,6 @@ impl fmt::Display for Range {
 pub struct Rule {
     /// The path of the setting in `poolctl`'s JSON, without `spec`.
     pub key: &'static str,
-    /// The feature that any value other than the default needs.
-    pub feature: Feature,
     pub effect: TakesEffect,
     pub range: Range,
 }

@@ -3,7 +3,6 @@
 use crate::{
     cells::{timestamp, words},
     client::{ATTEMPT_LIMIT, call, new_meta},
-    commands::admin::upgrade::require_level,
     failure::{Exit, Failure},
     output::{Object, hint, warning},
     reference::{self, Setting},
@@ -13,7 +12,6 @@ use crate::{
 use clap::{Subcommand, ValueHint};
 use proto::{
     ByteCount,
-    settings::PoolSetting,
     units::duration::show_ms,
     v1::{
         self, BackupChunk, BackupRequest, FinishCaRequest, ListHostsRequest, Pool, PoolSetRequest,
@@ -150,21 +148,8 @@ async fn set(settings: Vec<Setting>, session: &mut Session) -> Result<(), Failur
         }
     }
     let sets_balancing = request.balance_interval_ms.is_some() || request.balance_threshold_percent.is_some();
-    if sets_balancing {
-        require_level(session, PoolSetting::BalanceInterval.feature(), "automatic balancing").await?;
-    }
-    if !request.nbd_listen.is_empty() {
-        require_level(session, PoolSetting::NbdListen.feature(), "setting nbd-listen").await?;
-    }
     let sets_disks = request.disk_balance.is_some() || request.resync_bytes_per_s.is_some();
-    if sets_disks {
-        require_level(session, PoolSetting::DiskBalance.feature(), "setting disk-balance or resync-rate")
-            .await?;
-    }
     let sets_recovery = request.recovery_time_ms.is_some();
-    if sets_recovery {
-        require_level(session, PoolSetting::RecoveryTime.feature(), "setting recovery-time").await?;
-    }
     let pool = call!(session.client, PoolServiceClient, set, request).await?;
     let mut sentence = format!(
         "pool {}: replicas-default {}, cpu-overcommit {}, cpu-profile {}",

@@ -1,33 +1,17 @@
-//! The `poolctl upgrade status` command, and the feature level check for new options.
+//! The `poolctl upgrade status` command.
 
 use crate::{
     client::call,
-    failure::{Exit, Failure},
+    failure::Failure,
     output::{Format, Object},
     session::Session,
 };
 use clap::Subcommand;
-use proto::Feature;
 use proto::v1::{
     self, ListHostsRequest, PoolShowRequest, host_service_client::HostServiceClient,
     pool_service_client::PoolServiceClient,
 };
 use serde::Serialize;
-
-/// Checks that all hosts support the given options. An older host would ignore them and report success.
-///
-/// # Errors
-/// Fails if the pool's feature level is too low.
-pub async fn require_level(session: &Session, feature: Feature, options: &str) -> Result<(), Failure> {
-    let needed = feature.level();
-    let level = call!(session.client, PoolServiceClient, show, PoolShowRequest {}).await?.feature_level;
-    if level >= needed {
-        return Ok(());
-    }
-    let cause = format!("feature level {needed} is needed, but the pool is at level {level}");
-    Err(Failure::new(Exit::Blocked, "LEVEL_TOO_LOW", options, cause)
-        .with_remedy("upgrade all hosts; `poolctl upgrade status` shows their versions"))
-}
 
 /// `poolctl upgrade …`
 #[derive(Debug, Subcommand)]
@@ -121,13 +105,4 @@ impl Object for UpgradeView {
         let (level, supported) = (self.feature_level, self.feature_level_supported);
         vec![self.pool.clone(), level.to_string(), supported.to_string()]
     }
-}
-
-/// Returns whether the pool's feature level has a feature.
-///
-/// # Errors
-/// Fails if the pool is unreachable.
-pub async fn has_level(session: &Session, feature: Feature) -> Result<bool, Failure> {
-    Ok(call!(session.client, PoolServiceClient, show, PoolShowRequest {}).await?.feature_level
-        >= feature.level())
 }

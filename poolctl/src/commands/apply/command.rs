@@ -12,7 +12,7 @@ use super::{
     step::{Action, Outcome, Step},
 };
 use crate::{
-    commands::{admin::upgrade::require_level, volume::redundancy::warn_of_shortage},
+    commands::volume::redundancy::warn_of_shortage,
     failure::{Exit, Failure},
     input::spawn_reader,
     output::{self, Format, Output},
@@ -20,7 +20,6 @@ use crate::{
     session::Session,
 };
 use clap::{Args, ValueHint};
-use proto::Feature;
 use proto::labels::Selector;
 use proto::limits::is_valid_name;
 use std::{collections::BTreeMap, env, io::Stdout, path::PathBuf};
@@ -102,19 +101,12 @@ pub async fn run(mut arguments: ApplyArguments, session: &mut Session) -> Result
         }
         _ => {}
     }
-    if !input.projects.is_empty() {
-        require_level(session, Feature::GuestNetworks, "a Compose file").await?;
-    }
-    if arguments.set.is_some() {
-        require_level(session, Feature::SafePruning, "--set").await?;
-    }
     if arguments.prune {
         // An empty file may be the trace of a failed export or checkout.
         refuse(input.empty_files, session.output.format())?;
         if input.manifests.is_empty() {
             return Err(input::empty("input"));
         }
-        require_level(session, Feature::Labels, "--prune").await?;
     }
     apply(input.manifests, arguments, session).await
 }
@@ -125,7 +117,6 @@ pub(super) async fn apply(
     session: &mut Session,
 ) -> Result<(), Failure> {
     let ApplyArguments { dry_run, prune, selector, set, .. } = arguments;
-    require_level(session, Feature::VmSettings, "poolctl apply").await?;
     let current = Current::read(&session.client, &manifests).await?;
     let mut steps = match plan::make(
         manifests,

@@ -11,7 +11,6 @@ use crate::{
     freshness, names,
 };
 use proto::{
-    Feature,
     labels::{Labels, is_claim, is_claim_name, parse_pairs},
     v1::{
         self, backup_plan_service_client::BackupPlanServiceClient,
@@ -122,12 +121,10 @@ impl Current {
                     .await?
                     .templates;
         }
-        if current.pool.feature_level >= Feature::SafePruning.level() {
-            for set in call!(client, MetadataServiceClient, show_sets, v1::ShowSetsRequest {}).await?.sets {
-                set.objects
-                    .into_iter()
-                    .for_each(|object| current.owners.entry(object).or_default().push(set.name.clone()));
-            }
+        for set in call!(client, MetadataServiceClient, show_sets, v1::ShowSetsRequest {}).await?.sets {
+            set.objects
+                .into_iter()
+                .for_each(|object| current.owners.entry(object).or_default().push(set.name.clone()));
         }
         let referred = manifests.iter().flat_map(|manifest| references(&manifest.settings));
         for (word, kind) in referred.map(|it| (it.kind.word(), it.kind)).collect::<BTreeMap<_, _>>() {
@@ -185,7 +182,6 @@ impl Current {
                 list.networks.into_iter().map(object).collect()
             }
             Kind::Secret => return Ok(()),
-            Kind::Firewall if self.pool.feature_level < Feature::GuestNetworks.level() => Vec::new(),
             Kind::Firewall => {
                 let list =
                     call!(client, FirewallServiceClient, list, v1::ListFirewallsRequest::default()).await?;
@@ -195,7 +191,6 @@ impl Current {
                 let list = call!(client, GroupServiceClient, list, v1::ListGroupsRequest::default()).await?;
                 list.groups.into_iter().map(|group| (Settings::of(kind, &group), group.name)).collect()
             }
-            Kind::BackupPlan if self.pool.feature_level < Feature::Backups.level() => Vec::new(),
             Kind::BackupPlan => {
                 let list =
                     call!(client, BackupPlanServiceClient, list, v1::ListBackupPlansRequest::default())

@@ -4,7 +4,6 @@ use super::{OnTarget, TARGET_LIMIT, Waiting, backup_name, fetch, view};
 use crate::{
     cells::printable,
     client::{call, new_meta},
-    commands::admin::upgrade::require_level,
     commands::vm::power::{self, StartOrder, Wait},
     failure::{Exit, Failure},
     output::{Object as _, warning},
@@ -15,7 +14,7 @@ use crate::{
 use clap::{Args, builder::NonEmptyStringValueParser};
 use ovf::Network;
 use proto::{
-    Feature, TaskId,
+    TaskId,
     v1::{
         Backup, RestoreBackupRequest, RestoreBackupResponse, Task, TemplateRef, VmRef, VolumeRef,
         backup_service_client::BackupServiceClient, template_service_client::TemplateServiceClient,
@@ -63,9 +62,6 @@ pub struct RestoreArguments {
 /// Restores a backup and prints the new VM or volume.
 pub async fn run(arguments: RestoreArguments, session: &mut Session) -> Result<(), Failure> {
     let RestoreArguments { start, wait, .. } = arguments;
-    if arguments.skip_damaged {
-        require_level(session, Feature::CompleteRestores, "--skip-damaged").await?;
-    }
     let backup = arguments.backup.clone().unwrap_or_default();
     let backup = fetch(backup, &arguments.on, session).await?;
     let (title, kind) =

@@ -9,7 +9,6 @@ use crate::{
     batch,
     cells::printable,
     client::{call, new_meta},
-    commands::admin::upgrade::require_level,
     failure::{Exit, Failure},
     names::Kind,
     output::{self, warning},
@@ -25,7 +24,6 @@ use std::collections::BTreeSet;
 const QUEUED_MAX: usize = 64;
 
 pub async fn run(arguments: &RestoreArguments, session: &mut Session) -> Result<(), Failure> {
-    require_level(session, proto::Feature::CompleteRestores, "--all").await?;
     // The targets may have repositories that are newer than the pool's state.
     let targets =
         call!(session.client, Targets, list, v1::ListBackupTargetsRequest::default()).await?.targets;

@@ -2,14 +2,13 @@
 
 use crate::{
     client::{call, new_meta},
-    commands::admin::upgrade::require_level,
     failure::Failure,
     output::hint,
     session::Session,
 };
+use proto::nic::Forward;
 use proto::traffic::{SyntaxError, format_all};
 use proto::v1::{self, network_service_client::NetworkServiceClient};
-use proto::{Feature, nic::Forward};
 
 const DEFAULT_NETWORK: &str = "default";
 
@@ -33,7 +32,6 @@ pub async fn publish(
     if ports.is_empty() {
         return Ok(nics);
     }
-    require_level(session, Feature::GuestNetworks, "--port").await?;
     let networks =
         call!(session.client, NetworkServiceClient, list, v1::ListNetworksRequest::default()).await?.networks;
     if nics.is_empty() {

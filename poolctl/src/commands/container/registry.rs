@@ -3,7 +3,7 @@
 use crate::{
     batch,
     client::{call, new_meta},
-    commands::admin::{upgrade::require_level, user::read_password},
+    commands::admin::user::read_password,
     failure::Failure,
     input::{STANDARD, read_value},
     output::Object,
@@ -11,7 +11,6 @@ use crate::{
     session::Session,
 };
 use clap::{Args, Subcommand};
-use proto::Feature;
 use proto::v1::{
     AddRegistryRequest, DeleteRegistryRequest, ListRegistriesRequest, Registry, ShareRegistryRequest,
     registry_service_client::RegistryServiceClient,
@@ -110,9 +109,6 @@ pub async fn run(command: RegistryCommand, session: &mut Session) -> Result<(), 
 
 async fn add(arguments: AddArguments, session: &mut Session) -> Result<(), Failure> {
     let AddArguments { host, user, password_file, password_stdin, plain_http, ca_file, share } = arguments;
-    if !share.is_empty() {
-        require_level(session, Feature::ContainerApplications, "--share").await?;
-    }
     let ca_pem = read_value("--ca-file", ca_file).await?.unwrap_or_default();
     let is_piped = password_stdin || !io::stdin().is_terminal();
     let password = match password_file.or(is_piped.then(|| STANDARD.into())) {

@@ -11,13 +11,12 @@ use super::{
 use crate::{
     client::{call, new_meta},
     commands::{
-        admin::upgrade::require_level,
         labels::NewMetadata,
         vm::{
             from::provision,
             nics::{self, NewNics},
             pc::Machine,
-            settings::{CommonSettings, require_support},
+            settings::CommonSettings,
         },
     },
     failure::{Exit, Failure},
@@ -28,7 +27,7 @@ use crate::{
 };
 use clap::Args;
 use proto::{
-    ByteCount, Feature,
+    ByteCount,
     nic::Forward,
     v1::{self, vm_service_client::VmServiceClient},
 };
@@ -86,8 +85,7 @@ pub async fn run(arguments: RunArguments, session: &mut Session) -> Result<(), F
     let RunArguments { name, options, no_start, .. } = arguments;
     let mut container = v1::ContainerSpec::default();
     options.apply(&mut container).await?;
-    require_level(session, Feature::Containers, "containers").await?;
-    let metadata = arguments.metadata.check(session).await?.map(v1::Metadata::from);
+    let metadata = arguments.metadata.check()?.map(v1::Metadata::from);
     check_unused(&name, session).await?;
     let Source { template, image } = Source::resolve(&arguments.image, arguments.pull, session).await?;
     arguments.health.apply(&mut container, &image)?;
@@ -97,7 +95,6 @@ pub async fn run(arguments: RunArguments, session: &mut Session) -> Result<(), F
         container: Some(Box::new(container)),
         ..arguments.resources.over(arguments.settings.into())
     };
-    require_support(session, &spec).await?;
     let request = v1::CreateVmFromTemplateRequest {
         meta: new_meta(),
         name: name.clone(),

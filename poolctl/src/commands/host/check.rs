@@ -23,10 +23,9 @@ use std::{
     io::Read as _,
     ops::ControlFlow,
     path::{Path, PathBuf},
-    sync::atomic::{AtomicBool, Ordering},
     time::Duration,
 };
-use tonic::{Code, Status, Streaming};
+use tonic::Streaming;
 
 /// Timeout for starting a check. It is long because the request may include a kernel.
 const BEGIN_LIMIT: Duration = Duration::from_secs(30);
@@ -125,32 +124,9 @@ fn read_kernel(path: &Path) -> Result<Kernel, Failure> {
     Ok(Kernel::KernelFile(data))
 }
 
-/// Starts a host check on any host that supports coordinating one, and returns the stream of results.
+/// Starts a host check on any host, and returns the stream of results.
 async fn begin(client: &Client, request: CheckHostRequest) -> Result<Streaming<HostCheck>, Failure> {
-    let met_old_host = &AtomicBool::new(false);
-    let opened = client.call_within(BEGIN_LIMIT, |channel| {
-        let request = request.clone();
-        async move {
-            CheckServiceClient::new(channel).run(request).await.map_err(|status| match status.code() {
-                // The contacted host is too old to support host checks. Report it as unavailable so that the client
-                // tries another host, which may already be upgraded.
-                Code::Unimplemented => {
-                    met_old_host.store(true, Ordering::Relaxed);
-                    Status::unavailable(status.message())
-                }
-                _ => status,
-            })
-        }
-    });
-    opened.await.map_err(|failure| {
-        match failure.exit == Exit::NoQuorum && met_old_host.load(Ordering::Relaxed) {
-            true => {
-                Status::unimplemented("no reachable host runs a version of poold that supports this command")
-                    .into()
-            }
-            false => failure,
-        }
-    })
+    call!(client, CheckServiceClient, run, request, within BEGIN_LIMIT).await
 }
 
 /// Checks one host. In human-readable formats, prints each finding as it arrives.

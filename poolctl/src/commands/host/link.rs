@@ -59,9 +59,6 @@ pub(super) async fn run(command: LinkCommand, session: &mut Session) -> Result<(
         }
     };
     let mut links: Vec<HostLink> = list.hosts.into_iter().flat_map(|host| host.links).collect();
-    if links.is_empty() {
-        return Err(Failure::host_too_old("host link"));
-    }
     links.sort_by(|a, b| a.name.cmp(&b.name));
     session.output.list(list.revision, &links)
 }

@@ -1,6 +1,6 @@
 //! `poolctl host maintain`: rolling maintenance.
 //!
-//! The progress is kept in host labels, and only calls of release 0.3 are required, so the command can upgrade such a pool.
+//! The progress is kept in host labels.
 
 use super::{change, stop};
 use crate::client::{call, new_meta};

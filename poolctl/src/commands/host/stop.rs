@@ -3,7 +3,6 @@
 use crate::failure::{Exit, Failure};
 use crate::output::{Object, warning};
 use crate::{client::call, session::Session};
-use proto::v1::{ListHostsRequest, ListVolumesRequest, volume_service_client::VolumeServiceClient};
 use proto::v1::{PlanStopRequest, StopPlan, host_service_client::HostServiceClient};
 use std::time::Duration;
 
@@ -29,7 +28,7 @@ pub(super) async fn check(hosts: Vec<String>, session: &mut Session) -> Result<(
 
 pub(super) async fn warn(hosts: Vec<String>, session: &Session) {
     for left in (0..=RECHECKS).rev() {
-        // The drain has succeeded, and hosts of older releases don't implement the call.
+        // The drain has succeeded, so a failure of this call is no error.
         let Some(plan) = plan(&hosts, session).await.ok().filter(|it| !it.obstacles.is_empty()) else {
             return;
         };
@@ -58,23 +57,7 @@ impl Object for StopPlan {
     }
 }
 
-/// Returns the reasons why a host must not stop now. Also works in the pool of an older release that is being upgraded.
+/// Returns the reasons why a host must not stop now.
 pub(super) async fn obstacles(host: &str, session: &Session) -> Result<Vec<String>, Failure> {
-    match plan(&[host.to_owned()], session).await {
-        Err(failure) if failure.reason == "UNIMPLEMENTED" => {}
-        plan => return Ok(plan?.obstacles),
-    }
-    let hosts = call!(session.client, HostServiceClient, list, ListHostsRequest::default()).await?.hosts;
-    let volumes =
-        call!(session.client, VolumeServiceClient, list, ListVolumesRequest::default()).await?.volumes;
-    let stays = |name: &str| name != host && hosts.iter().any(|it| it.name == name && it.state != "lost");
-    let voters = || hosts.iter().filter(|it| it.role != "learner");
-    let loses_quorum = voters().filter(|it| stays(&it.name)).count() <= voters().count() / 2;
-    let stalled = volumes.iter().filter(|volume| {
-        let left = volume.replicas.iter().filter(|it| it.state == "in-sync" && stays(&it.host)).count();
-        volume.replicas.iter().any(|it| it.host == host)
-            && left < if volume.replicas.len() > 2 { 2 } else { 1 }
-    });
-    let stalled = stalled.map(|volume| format!("volume {} would have too few in-sync replicas", volume.name));
-    Ok(loses_quorum.then(|| "the pool would lose its quorum".to_owned()).into_iter().chain(stalled).collect())
+    Ok(plan(&[host.to_owned()], session).await?.obstacles)
 }

@@ -4,14 +4,12 @@ use super::Labeled;
 use crate::{
     batch,
     client::{call, new_meta},
-    commands::admin::upgrade::require_level,
     failure::{Exit, Failure},
     reference,
     session::Session,
 };
 use clap::Args;
 use proto::{
-    Feature,
     labels::{LabelError, Selector, check_description, check_key, format_pairs, parse_pairs},
     v1::{
         self, SetMetadataRequest, metadata_service_client::MetadataServiceClient,
@@ -91,29 +89,29 @@ fn parse_changes(words: &[String]) -> Result<SetMetadataRequest, LabelError> {
 
 impl NewMetadata {
     /// Validates the options. Returns `None` if none was given.
-    pub async fn check(&self, session: &Session) -> Result<Option<Change>, Failure> {
+    pub fn check(&self) -> Result<Option<Change>, Failure> {
         let request = parse_changes(&self.labels).map_err(invalid)?;
         if let Some(key) = request.remove_labels.first() {
             return Err(invalid(LabelError::Pair(format!("{key}-"))));
         }
         let (description, protected) = (self.description.clone(), self.protect.then_some(true));
-        Change::new(SetMetadataRequest { description, protected, ..request }, session).await
+        Ok(Change::new(SetMetadataRequest { description, protected, ..request }))
     }
 }
 
 impl SetMetadata {
     /// Validates the options. Returns `None` if none was given.
-    pub async fn check(&self, session: &Session) -> Result<Option<Change>, Failure> {
+    pub fn check(&self) -> Result<Option<Change>, Failure> {
         let request = SetMetadataRequest {
             description: self.description.clone(),
             protected: (self.protect || self.unprotect).then_some(self.protect),
             ..parse_changes(&self.labels).map_err(invalid)?
         };
-        Change::new(request, session).await
+        Ok(Change::new(request))
     }
 }
 
-/// A valid change of metadata, which all hosts of the pool support.
+/// A valid change of metadata.
 pub struct Change(SetMetadataRequest);
 
 impl From<Change> for v1::Metadata {
@@ -127,12 +125,8 @@ impl From<Change> for v1::Metadata {
 }
 
 impl Change {
-    async fn new(request: SetMetadataRequest, session: &Session) -> Result<Option<Self>, Failure> {
-        if request == SetMetadataRequest::default() {
-            return Ok(None);
-        }
-        require_level(session, Feature::Labels, "labels, descriptions and protection").await?;
-        Ok(Some(Self(request)))
+    fn new(request: SetMetadataRequest) -> Option<Self> {
+        (request != SetMetadataRequest::default()).then_some(Self(request))
     }
 
     async fn send(&self, kind: Labeled, name: &str, session: &Session) -> Result<v1::Metadata, Failure> {
@@ -193,7 +187,6 @@ pub async fn label(
     let LabelArguments { mut labels, selector } = arguments;
     labels.extend(selector.is_some().then(|| first.clone()));
     let change = Change(parse_changes(&labels).map_err(invalid)?);
-    require_level(session, Feature::Labels, "labels").await?;
     let names = match selector {
         Some(selector) => kind.select(&selector, session).await?,
         None => vec![first],

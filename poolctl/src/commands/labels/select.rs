@@ -1,7 +1,4 @@
 //! `--selector` in lists and bulk actions.
-//!
-//! Hosts before version 0.3 ignore the selector of a request and return all objects, so every response is filtered
-//! again here.
 
 use super::Labeled;
 use crate::{
@@ -40,25 +37,19 @@ impl LabelFilter {
     /// Fetches the matching VMs.
     pub async fn vms(&self, session: &Session) -> Result<v1::ListVmsResponse, Failure> {
         let request = v1::ListVmsRequest { selector: self.text(), ..Default::default() };
-        let mut list = call!(session.client, VmServiceClient, list, request).await?;
-        list.vms.retain(|vm| self.matches(&vm.labels));
-        Ok(list)
+        call!(session.client, VmServiceClient, list, request).await
     }
 
     /// Fetches the matching volumes.
     pub async fn volumes(&self, session: &Session) -> Result<v1::ListVolumesResponse, Failure> {
         let request = v1::ListVolumesRequest { selector: self.text(), ..Default::default() };
-        let mut list = call!(session.client, VolumeServiceClient, list, request).await?;
-        list.volumes.retain(|volume| self.matches(&volume.labels));
-        Ok(list)
+        call!(session.client, VolumeServiceClient, list, request).await
     }
 
     /// Fetches the matching templates.
     pub async fn templates(&self, session: &Session) -> Result<v1::ListTemplatesResponse, Failure> {
         let request = v1::ListTemplatesRequest { selector: self.text(), ..Default::default() };
-        let mut list = call!(session.client, TemplateServiceClient, list, request).await?;
-        list.templates.retain(|template| self.matches(&template.labels));
-        Ok(list)
+        call!(session.client, TemplateServiceClient, list, request).await
     }
 }
 

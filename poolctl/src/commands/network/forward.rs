@@ -2,7 +2,6 @@
 
 use crate::{
     client::{call, new_meta},
-    commands::admin::upgrade::require_level,
     failure::{Exit, Failure},
     output::Object,
     reference,
@@ -10,7 +9,7 @@ use crate::{
 };
 use clap::Subcommand;
 use proto::v1::{self, network_service_client::NetworkServiceClient, vm_service_client::VmServiceClient};
-use proto::{Feature, nic::Forward, traffic::SyntaxError};
+use proto::{nic::Forward, traffic::SyntaxError};
 
 #[derive(Debug, Subcommand)]
 pub enum ForwardCommand {
@@ -84,7 +83,6 @@ pub async fn run(command: ForwardCommand, session: &mut Session) -> Result<(), F
             (network, found.vm, change, format!("{ports} is no longer forwarded"))
         }
     };
-    require_level(session, Feature::GuestNetworks, "forwards").await?;
     let request = v1::SetVmRequest { meta: new_meta(), vm, change_nics: vec![change], ..Default::default() };
     call!(session.client, VmServiceClient, set, request).await?;
     let network = show(&network, session).await?;

@@ -135,7 +135,6 @@ pub async fn run(command: NetCommand, session: &mut Session) -> Result<(), Failu
         NetCommand::Create(arguments) => {
             let warned = arguments.link.nat.and_then(public_subnet_warning);
             let request = request(arguments);
-            private::require_support(session, request.private.as_ref()).await?;
             let network = call!(session.client, NetworkServiceClient, create, request).await?;
             let name = &network.name;
             let sentence = format!(

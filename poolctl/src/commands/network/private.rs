@@ -1,14 +1,9 @@
 //! The options and rows of private networks.
 
-use crate::{
-    cells::printable, commands::admin::upgrade::require_level, failure::Failure, reference, session::Session,
-};
+use crate::{cells::printable, reference};
 use clap::Args;
 use proto::traffic::{IpPrefix, SyntaxError};
-use proto::{
-    Feature,
-    v1::{self, PrivateNetworkSettings},
-};
+use proto::v1::{self, PrivateNetworkSettings};
 
 #[derive(Debug, Args)]
 pub struct PrivateArguments {
@@ -58,17 +53,6 @@ impl PrivateArguments {
             ..*self.exit.unwrap_or_default()
         };
         (settings != PrivateNetworkSettings::default()).then_some(settings)
-    }
-}
-
-/// Fails if an older host would ignore the settings.
-pub async fn require_support(
-    session: &Session,
-    settings: Option<&PrivateNetworkSettings>,
-) -> Result<(), Failure> {
-    match settings {
-        Some(_) => require_level(session, Feature::GuestNetworks, "private networks").await,
-        None => Ok(()),
     }
 }
 

@@ -1,10 +1,6 @@
 //! The `poolctl net set` command: changes a network's settings.
 
-use super::{
-    Ipv6,
-    private::{PrivateArguments, require_support},
-    warn,
-};
+use super::{Ipv6, private::PrivateArguments, warn};
 use crate::{
     client::{call, new_meta},
     failure::Failure,
@@ -104,7 +100,6 @@ fn address(text: &str) -> Result<Setting, Box<dyn Error + Send + Sync>> {
 /// Fails if the pool is unreachable or rejects the request.
 pub async fn run(arguments: SetArguments, session: &mut Session) -> Result<(), Failure> {
     let request = request(arguments);
-    require_support(session, request.private.as_ref()).await?;
     let network = call!(session.client, NetworkServiceClient, set, request).await?;
     warn(&network);
     let sentence = match network.pending_vms.as_slice() {

@@ -1,6 +1,5 @@
 //! The `poolctl ha` commands: control high availability, the automatic recovery of VMs after a host failure.
 
-use crate::commands::admin::upgrade::require_level;
 use crate::{
     cells::words,
     client::{call, new_meta},
@@ -91,9 +90,6 @@ async fn arm(mode: &str, session: &Session) -> Result<Pool, Failure> {
 }
 
 async fn ha_plan(fail: u32, zone: Option<String>, session: &mut Session) -> Result<(), Failure> {
-    if zone.is_some() {
-        require_level(session, proto::Feature::ZoneRules, "--fail-zone").await?;
-    }
     let request = HaPlanRequest { fail, fail_zone: zone.clone().unwrap_or_default() };
     let plan = call!(session.client, PoolServiceClient, ha_plan, request).await?;
     let fail = if zone.is_some() { plan.worst.len() as u32 } else { fail };
@@ -125,7 +121,6 @@ async fn ha_plan(fail: u32, zone: Option<String>, session: &mut Session) -> Resu
     if unplaced.is_empty() {
         return Ok(());
     }
-    // `reasons` may be empty, because hosts of older versions don't say why a VM can't be placed.
     let why = unplaced.iter().zip(reasons).next();
     let why = why.map(|(vm, reason)| format!("; vm {vm}: {reason}")).unwrap_or_default();
     let cause = format!("{} of {} VMs could not restart{why}", unplaced.len(), view.plan.vms);

@@ -3,14 +3,12 @@
 use crate::{
     cells::{bytes, timestamp, words},
     client::{call, new_meta},
-    commands::admin::upgrade::require_level,
     failure::{Exit, Failure},
     output::{Object, warning},
     reference,
     session::Session,
 };
 use clap::{Subcommand, ValueHint};
-use proto::Feature;
 use proto::v1::{Image, ImportFirmwareRequest, ListImagesRequest, image_service_client::ImageServiceClient};
 use serde::Serialize;
 use std::{path::PathBuf, time::Duration};
@@ -58,7 +56,6 @@ pub async fn run(command: FirmwareCommand, session: &mut Session) -> Result<(), 
                 })
             };
             let variables = vars.map(read).transpose()?;
-            require_level(session, Feature::Q35, "poolctl firmware import").await?;
             let (name, host) = (name.unwrap_or_default(), host.unwrap_or_default());
             let request = ImportFirmwareRequest { meta: new_meta(), name, host, variables };
             let imported =

@@ -4,7 +4,6 @@ use crate::{
     batch,
     cells::{bytes, timestamp, words},
     client::{Client, call, new_meta},
-    commands::admin::upgrade::require_level,
     failure::{Exit, Failure},
     input::{self, spawn_reader},
     output::Object,
@@ -15,7 +14,7 @@ use crate::{
 use clap::{Subcommand, ValueHint};
 use futures::{Stream, StreamExt as _, stream};
 use proto::{
-    ByteCount, Feature, ImageId,
+    ByteCount, ImageId,
     limits::CHUNK_BYTES,
     v1::{
         self, DeleteImageRequest, FetchImageRequest, Image, ImageChunk, ImageHeader, ListImagesRequest,
@@ -100,7 +99,6 @@ async fn fetch(session: &Session, name: String, url: &str, checksum: String) -> 
     let object = format!("image {name}");
     catalogue::RemoteFile::new(url, &checksum)
         .map_err(|error| Failure::new(Exit::Usage, "USAGE", &object, error.to_string()))?;
-    require_level(session, Feature::Q35, "an import from a URL").await?;
     let request = FetchImageRequest { meta: new_meta(), name, url: url.to_owned(), checksum };
     let (mut parts, mut bar) = (call!(session.client, ImageServiceClient, fetch, request).await?, None);
     while let Some(part) = parts.message().await? {

@@ -10,7 +10,7 @@ use crate::{
     cells::{bytes, timestamp, words},
     client::{call, new_meta},
     commands::labels::{self, Change, LabelArguments, LabelFilter, Labeled, NewMetadata, SetMetadata},
-    commands::vm::{container, pc::PcSettings, settings::require_support},
+    commands::vm::{container, pc::PcSettings},
     commands::volume::{DiskFormat, upload},
     failure::Failure,
     output::Object,
@@ -200,9 +200,7 @@ impl TemplateSettings {
 pub async fn run(command: TemplateCommand, session: &mut Session) -> Result<(), Failure> {
     let mut metadata = None;
     if let TemplateCommand::Import { settings, .. } | TemplateCommand::Create { settings, .. } = &command {
-        metadata = settings.metadata.check(session).await?;
-        let cpu_level = settings.cpu_level.map(|level| level.to_string());
-        require_support(session, &v1::VmSpec { cpu_level, ..settings.pc.clone().into_spec() }).await?;
+        metadata = settings.metadata.check()?;
     }
     match command {
         TemplateCommand::Import { name, rootfs: Some(file), replicas, settings, .. } => {
@@ -292,7 +290,7 @@ async fn set(
     metadata: SetMetadata,
     session: &mut Session,
 ) -> Result<(), Failure> {
-    let metadata = metadata.check(session).await?;
+    let metadata = metadata.check()?;
     let (word, sentence) = match update {
         Some(Updates::Weekly) => ("weekly", "is updated once a week"),
         Some(Updates::Never) => ("never", "is updated only by `poolctl template update`"),

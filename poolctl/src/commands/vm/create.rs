@@ -6,12 +6,12 @@ use super::{
     from::FromArguments,
     nics::{self, NewNics},
     pc,
-    settings::{Settings, require_support},
+    settings::Settings,
     warn_of_macs,
 };
 use crate::{
     client::{ATTEMPT_LIMIT, call, new_meta},
-    commands::{admin::upgrade::require_level, labels::NewMetadata},
+    commands::labels::NewMetadata,
     failure::{Exit, Failure},
     output::warning,
     reference,
@@ -20,7 +20,7 @@ use crate::{
 };
 use clap::Args;
 use proto::{
-    ByteCount, Feature, MacAddress,
+    ByteCount, MacAddress,
     units::name,
     v1::{self, CreateVmRequest, vm_service_client::VmServiceClient},
 };
@@ -92,8 +92,7 @@ pub async fn run(arguments: CreateArguments, session: &mut Session) -> Result<()
     let nics = with_macs(nics::all(nets), &macs)?;
     let memory_bytes = memory.map(|memory| sizes::whole("memory", memory));
     let mut spec = v1::VmSpec { nics, ..settings.into() };
-    let metadata = metadata.check(session).await?.map(v1::Metadata::from);
-    require_support(session, &spec).await?;
+    let metadata = metadata.check()?.map(v1::Metadata::from);
     let new_disk_bytes = take_sizes(&mut disks, session).await?;
     if let Some(template) = &from.from {
         let spec = v1::VmSpec {
@@ -115,9 +114,6 @@ pub async fn run(arguments: CreateArguments, session: &mut Session) -> Result<()
         };
         return from::run(base, from, session).await;
     }
-    if from.disk_size.is_some() {
-        require_level(session, Feature::Q35, "--disk-size without --from").await?;
-    }
     let plain = spec.nics.iter().take_while(|nic| nic.options.is_none()).count();
     let (nets, macs): (Vec<String>, Vec<String>) =
         spec.nics.drain(..plain).map(|nic| (nic.network, nic.mac)).unzip();
@@ -130,8 +126,7 @@ pub async fn run(arguments: CreateArguments, session: &mut Session) -> Result<()
         disks,
         kernel: kernel.unwrap_or_default(),
         initrd: initrd.unwrap_or_default(),
-        // Move the settings that hosts of release 0.1 understand out of `spec` into their own fields. Newer settings
-        // stay in `spec`.
+        // These settings have their own fields in the request.
         cmdline: spec.cmdline.take().unwrap_or_default(),
         ha: spec.ha.take().unwrap_or_default(),
         ha_priority: spec.ha_priority.take().unwrap_or_default(),
@@ -167,13 +162,6 @@ async fn send(request: CreateVmRequest, session: &mut Session) -> Result<(), Fai
             vm.name
         ));
     }
-    if is_ignored(&newer, &vm) {
-        warning(&format!(
-            "warning: vm {} was created by a host with an older poold, which ignores newer settings such as --hostname and --bus; \
-             `poolctl upgrade status` shows it",
-            vm.name
-        ));
-    }
     let sentence = format!("vm {} created; start it with `poolctl vm start {}`", vm.name, vm.name);
     session.output.changed(&vm, &sentence)
 }
@@ -193,12 +181,6 @@ fn with_macs(mut nics: Vec<v1::Nic>, macs: &[MacAddress]) -> Result<Vec<v1::Nic>
         nic.mac = mac.to_string();
     }
     Ok(nics)
-}
-
-/// Returns whether the VM was created by a host too old to understand the settings in `newer`. Such a host omits `spec`
-/// from its response.
-fn is_ignored(newer: &v1::VmSpec, vm: &v1::Vm) -> bool {
-    vm.spec.is_none() && *newer != v1::VmSpec::default()
 }
 
 /// If an image or volume was not found but a local file of that name exists, changes the remedy to importing the file.
@@ -222,15 +204,6 @@ pub(super) fn import_first(failure: Failure, is_file: impl Fn(&Path) -> bool) ->
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn settings_that_a_released_host_does_not_know_are_not_lost_in_silence() {
-        let newer = v1::VmSpec { hostname: Some("www".to_owned()), ..v1::VmSpec::default() };
-        let released = v1::Vm::default();
-        assert!(is_ignored(&newer, &released) && !is_ignored(&v1::VmSpec::default(), &released));
-        let today = v1::Vm { spec: Some(newer.clone()), ..released };
-        assert!(!is_ignored(&newer, &today));
-    }
 
     #[test]
     fn a_file_that_is_named_like_an_image_is_to_be_imported() {

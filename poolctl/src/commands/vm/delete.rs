@@ -3,16 +3,12 @@
 use crate::{
     batch,
     client::{call, new_meta},
-    commands::{
-        admin::upgrade::require_level,
-        labels::{Labeled, VmSelection, confirm_deletion},
-    },
+    commands::labels::{Labeled, VmSelection, confirm_deletion},
     failure::Failure,
     output::warning,
     session::Session,
 };
 use clap::Args;
-use proto::Feature;
 use proto::v1::{Vm, VmChangeRequest, vm_service_client::VmServiceClient};
 
 /// Arguments of `vm delete`.
@@ -32,9 +28,6 @@ pub struct DeleteArguments {
 /// Deletes VMs and reports which disks were deleted and which were kept.
 pub async fn run(arguments: DeleteArguments, session: &mut Session) -> Result<(), Failure> {
     let DeleteArguments { selection, disks, yes } = arguments;
-    if disks {
-        require_level(session, Feature::ReusableNames, "--disks").await?;
-    }
     let vms = selection.names(session).await?;
     if selection.selector.is_some() && !yes {
         confirm_deletion(Labeled::Vm, &vms, if disks { ", including disks" } else { "" }).await?;

@@ -1,14 +1,12 @@
 //! The values of `--disk` and `--add-disk`: existing volumes, and sizes of new ones.
 
 use crate::{
-    commands::admin::upgrade::require_level,
     failure::{Exit, Failure},
     names::Kind,
     session::Session,
     sizes,
 };
 use proto::ByteCount;
-use proto::Feature;
 
 /// Parses a size with a unit. A bare number is a volume's name or ID.
 fn size(word: &str) -> Option<ByteCount> {
@@ -32,7 +30,6 @@ pub async fn take_sizes(disks: &mut Vec<String>, session: &Session) -> Result<Ve
     let volumes = Kind::Volume.names(&session.client).await?;
     let new_size = |word: &String| size(word).filter(|_| !volumes.contains(word));
     let Some(first) = disks.iter().position(|word| new_size(word).is_some()) else { return Ok(Vec::new()) };
-    require_level(session, Feature::ProvisioningOptions, "a size as a disk").await?;
     let bytes = |word: String| match new_size(&word) {
         Some(size) => Ok(sizes::whole("disk size", size)),
         None => Err(Failure::new(Exit::Usage, "USAGE", format!("volume {word}"), "it follows a new disk")

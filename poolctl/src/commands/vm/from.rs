@@ -3,7 +3,7 @@
 use super::{address, pc, state_and_host, warn_of_macs};
 use crate::{
     client::{call, new_meta},
-    commands::admin::{upgrade::require_level, user::read_password_file},
+    commands::admin::user::read_password_file,
     failure::{Exit, Failure},
     input,
     output::warning,
@@ -14,7 +14,7 @@ use crate::{
 };
 use clap::{Args, ValueHint};
 use proto::{
-    ByteCount, Feature, TaskId, files,
+    ByteCount, TaskId, files,
     v1::{
         self, CreateVmFromTemplateRequest, ListSshKeysRequest, VmRef,
         ssh_key_service_client::SshKeyServiceClient, template_service_client::TemplateServiceClient,
@@ -190,9 +190,6 @@ impl FromArguments {
         }
         let network_config = network_config.as_deref().map(self::network_config).transpose()?;
         keys.extend(saved_ssh_keys(&saved_keys, session).await?);
-        if password_file.is_some() || host.is_some() {
-            require_level(session, Feature::ProvisioningOptions, "--password-file and --host").await?;
-        }
         let password = match password_file {
             Some(path) => read_password_file(&path).await?,
             None => String::new(),
@@ -225,9 +222,6 @@ pub async fn run(
 ) -> Result<(), Failure> {
     let starts = !arguments.no_start;
     let request = arguments.request(base, session).await?;
-    if request.replace_ssh_keys {
-        require_level(session, Feature::GuestSettings, "--replace-keys").await?;
-    }
     let mut vm = provision(request, session).await?;
     if starts && allows_login(&vm) {
         vm = with_address(vm, session).await;

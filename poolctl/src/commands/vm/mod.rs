@@ -28,7 +28,6 @@ use crate::{
     cells::{bytes, printable, timestamp, words},
     client::{call, new_meta},
     commands::{
-        admin::upgrade::require_level,
         labels::{self, LabelArguments, Labeled, VmSelection},
         migration::{self, MigrateArguments},
     },
@@ -47,7 +46,7 @@ use import::ImportArguments;
 use login::{PasswordArguments, SshKeyArguments};
 use power::{StartOrder, Wait};
 use proto::{
-    Feature, TaskId, VmId,
+    TaskId, VmId,
     v1::{self, CloneVmRequest, Task, VmRef, vm_service_client::VmServiceClient},
 };
 use set::SetArguments;
@@ -334,9 +333,6 @@ pub async fn run(command: VmCommand, session: &mut Session) -> Result<(), Failur
         }
         VmCommand::Clone { vm, name, full, seed, detach } => {
             let seed = seed.read()?;
-            if seed.is_some() {
-                require_level(session, Feature::GuestSettings, "--ssh-key and --network-config").await?;
-            }
             let of_vm = vm.split('@').next().unwrap_or_default().to_owned();
             let origin = call!(session.client, VmServiceClient, show, VmRef { r#ref: of_vm }).await?;
             let warnings = cloud_init::clone_warnings(&origin, &name, &seed.clone().unwrap_or_default());

@@ -6,16 +6,13 @@ use super::{
     disks::take_sizes,
     nics::{self, NewNics},
     pc,
-    settings::{Settings, require_support},
+    settings::Settings,
     warn_of_macs,
 };
 use crate::{
     cells::{bytes, words},
     client::{call, new_meta},
-    commands::{
-        admin::upgrade::require_level,
-        labels::{Labeled, SetMetadata},
-    },
+    commands::labels::{Labeled, SetMetadata},
     failure::Failure,
     output::warning,
     reference,
@@ -24,7 +21,7 @@ use crate::{
 };
 use clap::{Args, builder::BoolishValueParser};
 use proto::{
-    ByteCount, Feature,
+    ByteCount,
     v1::{self, Metadata, SetVmRequest, VmRef, vm_service_client::VmServiceClient},
 };
 use serde_json::Value;
@@ -172,21 +169,14 @@ fn changes(request: &SetVmRequest) -> bool {
 /// # Errors
 /// Fails if no setting is given or the pool rejects the request.
 pub async fn run(arguments: SetArguments, session: &mut Session) -> Result<(), Failure> {
-    let metadata = arguments.metadata.check(session).await?;
+    let metadata = arguments.metadata.check()?;
     let mut request = SetVmRequest { meta: new_meta(), ..arguments.try_into()? };
     if !changes(&request) {
         let change = metadata.ok_or_else(|| Failure::no_change("vm", &request.vm))?;
         return change.run(Labeled::Vm, request.vm, session).await;
     }
-    if request.seed.is_some() || !request.change_nics.is_empty() {
-        require_level(session, Feature::GuestSettings, "--nic, --ssh-key and --network-config").await?;
-    }
-    if request.change_nics.iter().any(|it| it.options.is_some()) {
-        require_level(session, Feature::GuestNetworks, "NIC options").await?;
-    }
     if let Some(spec) = &mut request.spec {
         request.new_disk_bytes = take_sizes(&mut spec.disks, session).await?;
-        require_support(session, spec).await?;
     }
     let sent = request.clone();
     let set = call!(session.client, VmServiceClient, set, sent).await;

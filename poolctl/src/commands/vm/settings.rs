@@ -1,7 +1,7 @@
 //! VM settings whose flags are shared by `vm create` and `vm set`.
 
-use super::pc::{HEADING, Machine, PcSettings};
-use crate::{commands::admin::upgrade::require_level, failure::Failure, reference, session::Session, sizes};
+use super::pc::{HEADING, PcSettings};
+use crate::{reference, sizes};
 use clap::{Args, ValueEnum, builder::BoolishValueParser};
 use proto::{ByteCount, settings::VmSetting, v1};
 
@@ -145,31 +145,6 @@ impl From<Settings> for v1::VmSpec {
             ..common.into()
         }
     }
-}
-
-/// Fails if `spec` has a setting that a host of an older release would ignore without an error.
-pub async fn require_support(session: &Session, spec: &v1::VmSpec) -> Result<(), Failure> {
-    if spec.firewall.is_some() || spec.nics.iter().any(|nic| nic.options.is_some()) {
-        require_level(session, VmSetting::Firewall.feature(), "--firewall and NIC options").await?;
-    }
-    if !spec.cpu_level().is_empty() {
-        require_level(session, VmSetting::CpuLevel.feature(), "--cpu-level").await?;
-    }
-    if spec.pc.is_some() || spec.machine() == reference::word(Machine::Q35) {
-        require_level(session, VmSetting::Machine.feature(), "the q35 machine").await?;
-    }
-    // An older daemon would ignore these.
-    if spec.pc.as_ref().is_some_and(|pc| {
-        pc.cpu_model.is_some() || pc.serial_number.is_some() || pc.nic_names.is_some() || pc.update_keys()
-    }) {
-        require_level(
-            session,
-            VmSetting::CpuModel.feature(),
-            "--cpu-model, --nic-names, --serial-number and --update-keys",
-        )
-        .await?;
-    }
-    Ok(())
 }
 
 #[cfg(test)]

@@ -5,7 +5,7 @@ use crate::{
     batch,
     cells::{timestamp, words},
     client::{call, new_meta},
-    commands::{admin::upgrade::require_level, labels::Labeled, monitoring::task::end_of_pool_task},
+    commands::{labels::Labeled, monitoring::task::end_of_pool_task},
     failure::Failure,
     output::{Object, warning},
     reference,
@@ -53,9 +53,6 @@ pub struct SnapshotArguments {
 /// # Errors
 /// Fails if the pool rejects a request or a snapshot task fails.
 pub async fn run(arguments: SnapshotArguments, session: &mut Session) -> Result<(), Failure> {
-    if arguments.description.is_some() {
-        require_level(session, proto::Feature::WarmImports, "--description").await?;
-    }
     let vms = match &arguments.selector {
         Some(selector) => Labeled::Vm.select(selector, session).await?,
         None => vec![arguments.vm.clone()],

@@ -8,7 +8,6 @@ use super::{
 };
 use crate::{
     client::{Channel, call, new_meta},
-    commands::admin::upgrade::has_level,
     failure::{Exit, Failure},
     input::{self, spawn_reader},
     output,
@@ -18,7 +17,7 @@ use crate::{
 use images::{Base, Comparison, Draft, Format, Identity, ImageError, format_of};
 use prost::Message as _;
 use proto::{
-    ByteCount, Feature,
+    ByteCount,
     limits::volume_bytes,
     v1::{
         BootInspection, ErrorDetail, ExportVolumeHeader, ExportVolumePart, ExportVolumeRequest,
@@ -109,7 +108,7 @@ where
     F: Fn(Channel, ReceiverStream<ImportVolumePart>) -> Fut,
     Fut: Future<Output = Result<Response<T>, Status>>,
 {
-    let may_grow = image.is_endless() && has_level(session, Feature::WarmImports).await?;
+    let may_grow = image.is_endless();
     let disk = open_in_thread(&image.path.clone(), move |_| image.open(may_grow)).await?;
     let (size_bytes, grows) =
         (disk.stream.size.map_or(FIRST_GUESS_BYTES, volume_bytes), disk.stream.size.is_none());
@@ -269,7 +268,7 @@ pub async fn download<T: Send + 'static>(
         loop {
             let part = tokio::select! {
                 part = parts.message() => part.map_err(|status| match status.code() {
-                    Code::DataLoss => damaged(status.into(), &volume, request.skip_damaged),
+                    Code::DataLoss => damaged(status.into(), &volume),
                     _ => status.into(),
                 })?,
                 // The channel closes if the task that writes the file has failed. Stop receiving at once; that task's

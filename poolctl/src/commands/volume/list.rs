@@ -51,11 +51,6 @@ pub async fn run(
         answer.volumes.retain(|volume| volume.replicas.iter().any(|replica| replica.host == host));
     }
     if let Some(content) = content {
-        // An older host reports no content type. Fail instead of printing an empty list, which would make a backup
-        // script skip everything.
-        if answer.volumes.iter().any(|volume| volume.content.is_empty()) {
-            return Err(Failure::host_too_old("--content"));
-        }
         let content = reference::word(content);
         answer.volumes.retain(|volume| volume.content == content);
     }

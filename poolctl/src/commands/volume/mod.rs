@@ -271,7 +271,7 @@ pub enum VolumeCommand {
 pub async fn run(command: VolumeCommand, session: &mut Session) -> Result<(), Failure> {
     match command {
         VolumeCommand::Create { name, size, replicas, metadata } => {
-            let metadata = metadata.check(session).await?.map(Into::into);
+            let metadata = metadata.check()?.map(Into::into);
             let request = CreateVolumeRequest {
                 meta: new_meta(),
                 name,

@@ -2,13 +2,11 @@
 
 use crate::{
     client::{Client, call, new_meta},
-    commands::admin::upgrade::require_level,
     failure::{Exit, Failure},
     names::COMPARE_LIMIT,
     output::{hint, warning},
     session::Session,
 };
-use proto::Feature;
 use proto::v1::{
     PoolShowRequest, RaiseReplicasRequest, Volume, pool_service_client::PoolServiceClient,
     volume_service_client::VolumeServiceClient,
@@ -16,7 +14,6 @@ use proto::v1::{
 
 /// Raises the replica count of all volumes that are below the pool's default, and lists those volumes.
 pub async fn raise(session: &mut Session) -> Result<(), Failure> {
-    require_level(session, Feature::WantedReplicas, "volume raise-replicas").await?;
     let request = RaiseReplicasRequest { meta: new_meta() };
     let answer = call!(session.client, VolumeServiceClient, raise_replicas, request).await?;
     if answer.volumes.is_empty() && session.output.is_human_readable() {

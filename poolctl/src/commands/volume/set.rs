@@ -43,7 +43,7 @@ pub struct SetArguments {
 /// Fails if no setting is given or the pool rejects the request.
 pub async fn run(arguments: SetArguments, session: &mut Session) -> Result<(), Failure> {
     let SetArguments { volume, name, replicas, iops, bandwidth, metadata } = arguments;
-    let metadata = metadata.check(session).await?;
+    let metadata = metadata.check()?;
     let limits_only = name.is_none() && replicas.is_none();
     if limits_only && iops.is_none() && bandwidth.is_none() {
         let change = metadata.ok_or_else(|| Failure::no_change("volume", &volume))?;

@@ -69,12 +69,8 @@ pub fn check_none_skipped(object: &str, blocks: u64) -> Result<(), Failure> {
 }
 
 /// Adds the volume's name and a remedy to the failure of an export that hit a damaged block.
-pub fn damaged(failure: Failure, volume: &str, was_to_skip: bool) -> Failure {
-    let remedy = if was_to_skip {
-        "a process of an older release has ignored --skip-damaged; upgrade poold on all hosts, and restart or migrate the VM"
-    } else {
-        "add --skip-damaged to export everything else, with zeros in place of damaged blocks"
-    };
+pub fn damaged(failure: Failure, volume: &str) -> Failure {
+    let remedy = "add --skip-damaged to export everything else, with zeros in place of damaged blocks";
     Failure { object: format!("volume {volume}"), ..failure }.with_remedy(remedy)
 }
 

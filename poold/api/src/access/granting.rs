@@ -2,7 +2,6 @@
 //! just after their user has confirmed the login, so a stolen one can't outlive itself.
 
 use pool_state::PoolState;
-use pool_state::features::Feature;
 use pool_state::state::AccessToken;
 use poold_core::auth::Principal;
 use poold_core::clock::pool_ms;
@@ -44,9 +43,7 @@ fn token_of<'s>(state: &'s PoolState, principal: &Principal) -> Option<&'s Acces
 /// Returns whether a call grants persistent access, and not even a confirmation would let the principal make it.
 #[must_use]
 pub fn is_barred(state: &PoolState, principal: &Principal, path: &str) -> bool {
-    let never_grants =
-        |token: &AccessToken| token.restricted || (token.is_session() && !state.has_feature(Feature::Logins));
-    CALLS.contains(&path) && token_of(state, principal).is_some_and(never_grants)
+    CALLS.contains(&path) && token_of(state, principal).is_some_and(|token| token.restricted)
 }
 
 /// Checks that the sender of a request may grant persistent access.

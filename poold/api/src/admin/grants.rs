@@ -2,7 +2,6 @@
 
 use pool_state::PoolState;
 use pool_state::command::Govern;
-use pool_state::features::Feature;
 use pool_state::state::{Granted, TokenState};
 use poold_core::auth::Principal;
 use poold_core::clock::pool_ms;
@@ -40,7 +39,7 @@ pub async fn revoke(
     Ok(RevokeAccessTokenResponse {
         revoked: revoked.map(|it| view(&before, it)).collect(),
         remaining: remaining.iter().map(|it| view(&after, it)).collect(),
-        tracked: after.has_feature(Feature::TokenOrigins),
+        tracked: true,
     })
 }
 

@@ -2,7 +2,6 @@
 
 use crate::{certificates, views};
 use pool_state::command::{Govern, NewCa, PoolChange, PoolCommand};
-use pool_state::features::Feature;
 use pool_state::{Command, Outcome, PoolState, balance, capacity, quorum};
 use pool_state::{
     scope::HIDDEN,
@@ -262,7 +261,7 @@ impl PoolService for PoolApi {
         let mut state = self.read().await?;
         // A backup contains the CA key. Record the backup, so that revoking the caller's token can warn that the key
         // has left the pool.
-        if state.has_feature(Feature::TokenOrigins) && !state.origins_of(&principal.to_string()).is_empty() {
+        if !state.origins_of(&principal.to_string()).is_empty() {
             (_, state) = self.change(&principal, None, Govern::RecordBackup.into()).await?;
         }
         let bytes = backup::encode(&state).map_err(|error| Status::internal(error.to_string()))?;

@@ -192,9 +192,6 @@ impl UserService for UserApi {
         let scope = selector.as_deref().map(metadata::scope).transpose()?;
         let state = self.context.read().await?;
         views::found(state.resolve_user(&name))?;
-        // Below the feature level of scopes, there is none to remove.
-        let scope = scope
-            .filter(|scope| !scope.is_empty() || state.has_feature(pool_state::features::Feature::Labels));
         let command =
             Command::User(UserCommand::SetUserRole { name: name.clone(), role: role(&word)?, scope });
         let (_, state) = self.context.change(&principal, meta, command).await?;

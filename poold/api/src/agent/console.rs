@@ -187,7 +187,6 @@ pub async fn change_guest(
         // If the VM process refused the change, pass its message on unchanged, since it already tells the operator what
         // to do.
         MachineError::Refused { cause, .. } => Status::failed_precondition(cause),
-        error @ MachineError::TooOld { .. } => Status::failed_precondition(error.to_string()),
         error => Status::unavailable(error.to_string()),
     })
 }

@@ -9,7 +9,7 @@ use pool_state::{
 };
 use poold_core::status::detailed;
 use poold_host::backup::settings::{Manifest, Translated};
-use proto::{ByteCount, Feature, v1::RestoreBackupRequest};
+use proto::{ByteCount, v1::RestoreBackupRequest};
 use tonic::{Code, Status};
 
 fn invalid(request: &RestoreBackupRequest, cause: &str, remedy: &str) -> Status {
@@ -88,9 +88,7 @@ pub(super) fn plan(
         replace_volume: volume.map(|it| it.id).filter(|id| gives_way(BackupSource::Volume(*id))),
         networks: request.networks.clone().into_iter().collect(),
         replicas: (request.replicas > 0).then_some(request.replicas),
-        is_original: is_original
-            && state.has_feature(Feature::CompleteRestores)
-            && !proto::Sabotage::IdentityLost.is_on(),
+        is_original: is_original && !proto::Sabotage::IdentityLost.is_on(),
         discard_lost: request.replace_lost,
         skip_damaged: request.skip_damaged,
     };

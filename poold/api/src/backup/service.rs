@@ -25,7 +25,7 @@ use poold_core::{
 };
 use poold_host::backup::{Targets, descriptor};
 use proto::{
-    BackupTargetId, Feature,
+    BackupTargetId,
     v1::{self, RequestMeta, backup_service_server::BackupService},
 };
 use std::collections::BTreeSet;
@@ -161,15 +161,7 @@ impl BackupApi {
             return Ok((repository.key, BackupWork::Delete { backups: listing.unreadable }));
         }
         if which == "missing" {
-            let can_forget = self.0.context.consensus.local().has_feature(Feature::CompleteRestores);
-            return Ok((
-                repository.key,
-                if can_forget {
-                    BackupWork::Forget { backups: ids }
-                } else {
-                    BackupWork::Delete { backups: ids }
-                },
-            ));
+            return Ok((repository.key, BackupWork::Forget { backups: ids }));
         }
         ids.extend(listing.unreadable);
         for backup in &listing.backups {

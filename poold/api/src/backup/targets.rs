@@ -19,7 +19,6 @@ use poold_core::{
 };
 use poold_host::backup::{Targets, descriptor, unexpected_reply};
 use proto::{
-    Feature,
     backup::is_valid_key,
     v1::{self, backup_target_service_server::BackupTargetService},
 };
@@ -262,9 +261,7 @@ impl BackupTargetService for BackupTargetApi {
             return self.begin_use(&principal, &headers, &state, present).await;
         }
         // The original of a recovered pool has the same ID, and must notice the take-over too.
-        let is_new_claim = present.foreign_owner.is_some()
-            && state.revision >= JUMP
-            && state.has_feature(Feature::CompleteRestores);
+        let is_new_claim = present.foreign_owner.is_some() && state.revision >= JUMP;
         let (target, claim) = (present.id, is_new_claim.then_some(state.revision));
         let command = BackupCommand::TakeOverTarget { target, claim };
         let (draft, _) = found(state.rehearse(command.clone().into(), pool_ms()))?;

@@ -6,7 +6,6 @@ use crate::token_secret;
 use crate::views::host::{HostViews, add_metrics};
 use crate::{placement::plans, reachability, rpc::pagination, views};
 use pool_state::command::{Govern, HostCommand, HostFacts, JoinHost, PoolCommand, RemoveMode};
-use pool_state::features::Feature;
 use pool_state::state::{Copies, HostMaintenance, HostState, Token};
 use pool_state::{Command, Outcome, PoolState, Rejection, RejectionClass, Timing, features};
 use poold_core::addresses::loopback_problem;
@@ -182,8 +181,7 @@ fn problems(state: &PoolState, request: &v1::JoinRequest, join: &JoinHost) -> v1
     }
     // Check only for a feature level that is too high; `join_problems` already reports one that is too low.
     let level = state.settings.feature_level;
-    if request.feature_level > features::NEWEST.max(level + features::SKEW_MAX) {
-        // `poold join` of later versions reads the pool's level from this text.
+    if request.feature_level > features::NEWEST + 1 {
         problems.push(format!(
             "its poold has feature level {}, the pool {level}: upgrade the pool's hosts first, one version at a time",
             request.feature_level
@@ -191,9 +189,6 @@ fn problems(state: &PoolState, request: &v1::JoinRequest, join: &JoinHost) -> v1
     }
     let mut vendors =
         state.members().map(|host| host.cpu_vendor.as_str()).filter(|vendor| !vendor.is_empty());
-    if request.witness && !state.has_feature(Feature::Witnesses) {
-        problems.push("the pool does not support witnesses until all of its hosts run this version".into());
-    }
     if let Some(vendor) = vendors.next()
         && !request.witness
         && vendor != request.cpu_vendor
@@ -206,7 +201,6 @@ fn problems(state: &PoolState, request: &v1::JoinRequest, join: &JoinHost) -> v1
     }
     match request.address.parse::<SocketAddr>() {
         Err(_) => problems.push(format!("`{}` is not an address of the form IP:PORT", request.address)),
-        // Repeat the joining host's own check for a loopback listen address, because older versions don't perform it.
         Ok(address) => {
             let lonely = loopback_problem(address, state.members().map(|host| host.address.as_str()));
             let is_new = |problem: &String| problems.iter().all(|other| !other.starts_with(problem.as_str()));

@@ -49,10 +49,6 @@ impl HostSystemApi {
         let client = self.context.clients.system(host).map_err(|error| unreachable(&error.to_string()))?;
         match tokio::time::timeout(FORWARD_TIMEOUT, call(client, HostRef { r#ref: name.clone() })).await {
             Ok(Ok(response)) => Ok(Response::new(response.into_inner())),
-            Ok(Err(status)) if status.code() == Code::Unimplemented => {
-                let cause = "its version of poold can't report its system or log";
-                Err(failed("HOST_TOO_OLD", cause, "upgrade poold there, or use `poolctl support bundle`"))
-            }
             Ok(Err(status)) => Err(unreachable(status.message())),
             Err(_) => Err(unreachable("the call timed out")),
         }

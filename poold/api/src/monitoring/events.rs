@@ -138,6 +138,7 @@ mod tests {
     fn event(revision: u64, ordinal: u32, object: &str) -> state::Event {
         let (object, message) = (object.to_owned(), String::new());
         state::Event {
+            cause: None,
             revision,
             ordinal,
             time_ms: 0,

@@ -4,7 +4,7 @@
 //! without a quorum have in common.
 
 use crate::agent::Agents;
-use pool_state::{alerts::outage::notice, features::Feature};
+use pool_state::alerts::outage::notice;
 use poold_core::{clock::pool_ms, context::NodeContext, polling};
 use std::ops::Range;
 use std::time::Duration;
@@ -36,7 +36,7 @@ async fn report(context: &NodeContext, agents: &Agents) -> bool {
     let began = facts.values().map(|it| now_ms.saturating_sub(it.gap_began_ms_ago)).max().unwrap_or(now_ms);
     let ended = facts.values().map(|it| now_ms.saturating_sub(it.gap_ended_ms_ago)).min().unwrap_or(now_ms);
     let state = context.consensus.local();
-    match notice(&state, &(began..ended), now_ms).filter(|_| state.has_feature(Feature::HostHealth)) {
+    match notice(&state, &(began..ended), now_ms) {
         Some(command) => context.try_report(command).await.is_ok(),
         None => true,
     }

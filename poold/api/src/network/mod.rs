@@ -10,7 +10,6 @@ use pool_state::scope::HIDDEN;
 use pool_state::{
     Command, Outcome, PoolState, Rejection,
     command::{AutomaticSubnet, CreateNetwork, NetworkCommand, NewGateway, NewRange, NewSubnet, SetNetwork},
-    features::Feature,
     rejection::NetworkRejection,
     state::{Host, Ipv6Mode, Network, NetworkAddressing, NetworkLink, Vm},
 };
@@ -84,7 +83,7 @@ pub fn network(state: &PoolState, network: &Network) -> v1::Network {
     view.hosts = hosts.map(|host| at_host(host, network)).collect();
     let warnings = [
         range_warning(network),
-        isolation_warning(state, network),
+        isolation_warning(network),
         dns_warning(state, network),
         mtu_warning(state, network),
     ];
@@ -116,17 +115,12 @@ fn nat_addressing(network: &Network) -> Option<&NetworkAddressing> {
     network.addressing.as_ref().filter(|_| network.link == NetworkLink::Nat)
 }
 
-fn isolation_warning(state: &PoolState, network: &Network) -> Option<String> {
+fn isolation_warning(network: &Network) -> Option<String> {
     nat_addressing(network).filter(|addressing| addressing.open.is_none())?;
-    let (name, feature) = (&network.name, Feature::NatIsolation);
-    let when = if state.has_feature(feature) {
-        String::new()
-    } else {
-        format!(" once the pool is at feature level {}", feature.level())
-    };
+    let name = &network.name;
     Some(format!(
         "guests of network {name} can reach the pool's hosts, with their host's address; to block that, run \
-         `poolctl net set {name} --open none`{when}"
+         `poolctl net set {name} --open none`"
     ))
 }
 
@@ -354,8 +348,8 @@ impl NetworkService for NetworkApi {
             .map(|it| private::change(&before, it, &request.ipv6.take().unwrap_or_default()))
             .transpose()?;
         let set = set_command(request, found)?;
-        // If the network's addressing changes, check the new subnet against this host. Skip this for an invalid change
-        // (e.g. at too low a feature level), which the proposal below rejects.
+        // If the network's addressing changes, check the new subnet against this host. Skip this for an invalid change,
+        // which the proposal below rejects.
         if let Ok(after) = before.changed_network(&set)
             && after.addressing != found.addressing
         {

@@ -115,7 +115,7 @@ fn rehearse(state: &PoolState, request: &PlanCreateVmRequest) -> Result<(), Stat
             draft.rehearse(TemplateCommand::StepProvisioning { task }.into(), pool_ms()).map_err(refused)?;
     }
     let vm = views::found(draft.resolve_vm(&request.name))?.id;
-    let start = Command::Vm(VmCommand::StartVm { vm, host: None });
+    let start = Command::Vm(VmCommand::start(vm, None));
     draft.rehearse(start, pool_ms()).map(drop).map_err(refused)
 }
 

@@ -136,10 +136,6 @@ fn cut<T>(
 }
 
 fn parse_token(token: &str) -> Option<SortKey> {
-    // Hosts of release 0.3 separate the plain text by a space.
-    if let Some((number, text)) = token.split_once(' ') {
-        return Some((number.parse().ok()?, text.to_owned()));
-    }
     let (number, text) = token.split_once('.')?;
     Some((number.parse().ok()?, String::from_utf8(URL_SAFE_NO_PAD.decode(text).ok()?).ok()?))
 }

@@ -17,7 +17,6 @@
 use crate::access::{Access, access_of};
 use crate::descriptors::API;
 use futures::future::{BoxFuture, Either};
-use pool_state::features::Feature;
 use pool_state::state::Role;
 use pool_state::state::request::{binding, client_id};
 use pool_state::{Command, PoolState, Rejection, command::Govern};
@@ -99,7 +98,7 @@ fn bind_request_id(
 ) -> Result<(), Status> {
     let Some(id) = request_id(request.content()) else { return Ok(()) };
     // The first attempt may have come before the feature level rose.
-    if !state.has_feature(Feature::BoundRequests) || state.requests.is_unbound(&id) {
+    if state.requests.is_unbound(&id) {
         return Ok(());
     }
     let message = &request.content()[FRAME_BYTES..];
@@ -202,15 +201,12 @@ where
 
     fn call(&mut self, request: Request<Body>) -> Self::Future {
         let Some(asker) = requester(&request) else { return Either::Left(self.inner.call(request)) };
-        let (mut ready, consensus) = (take_ready(&mut self.inner), self.consensus.clone());
+        let (ready, consensus) = (take_ready(&mut self.inner), self.consensus.clone());
         Either::Right(Box::pin(async move {
             if let Err(missing) = consensus.check_quorum().await {
                 return Ok(Status::from(missing).into_http());
             }
-            match consensus.local().has_feature(Feature::Refusals) {
-                true => serve(ready, request, consensus, asker).await,
-                false => ready.call(request).await,
-            }
+            serve(ready, request, consensus, asker).await
         }))
     }
 }

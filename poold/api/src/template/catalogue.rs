@@ -118,14 +118,13 @@ fn update_job(state: &PoolState, template: &Template, meta: Option<RequestMeta>)
         }
     };
     // The template may come from an older release that recorded no CPU level.
-    let spec = state.with_storable_cpu_level(VmSpec { cpu_level: spec.cpu_level.or(cpu_level), ..spec });
+    let spec = VmSpec { cpu_level: spec.cpu_level.or(cpu_level), ..spec };
     let replicas = newest.disks.first().and_then(|disk| {
         let snapshot = state.snapshots.get(disk)?;
         let volume = state.volumes.get(&snapshot.volume)?;
         // The new template version inherits the current version's replica count only if that count was set explicitly
         // or exceeds the pool's default.
-        let is_chosen =
-            volume.replicas_explicit || !state.has_feature(pool_state::features::Feature::WantedReplicas);
+        let is_chosen = volume.replicas_explicit;
         (is_chosen || volume.replicas_wanted > state.default_replicas()).then_some(volume.replicas_wanted)
     });
     let known = Some(source.checksum.clone());

@@ -72,7 +72,6 @@ pub fn reports<'a>(volumes: impl IntoIterator<Item = &'a Volume>, facts: &Facts)
             "no-source" => Stall::NoSource,
             "awaits-origin" => Stall::AwaitsOrigin,
             "too-slow" => Stall::TooSlow,
-            "needs-upgrade" => Stall::NeedsUpgrade,
             _ => Stall::Failed,
         };
         (StoreId(stalled.store_id), stall)

@@ -192,11 +192,7 @@ impl ExecService for ExecApi {
         check_start(&request)?;
         let state = self.context.read().await?;
         let vm = container(&state, &request.vm)?;
-        let command = if state.has_feature(proto::Feature::ContainerApplications) {
-            audited(&request)
-        } else {
-            String::new()
-        };
+        let command = audited(&request);
         self.context.change(&principal, None, VmCommand::ExecInContainer { vm, command }.into()).await?;
         self.relay(vm, Call::Start(request)).await?;
         Ok(Response::new(v1::ExecStarted {}))

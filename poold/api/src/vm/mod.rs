@@ -9,5 +9,4 @@ mod new_disks;
 mod screen;
 pub mod service;
 mod snapshots;
-mod start_check;
 mod stats;

@@ -297,31 +297,26 @@ impl VmService for VmApi {
             "" => None,
             host => Some(views::found(state.resolve_host(host))?.id),
         };
-        crate::vm::start_check::check(&state, &vm, meta.as_ref())?;
-        crate::vm::start_check::wait_for_snapshots(&self.context, &vm).await;
-        let in_turn = in_turn && host.is_none() && state.has_feature(Feature::StartOrder);
-        let waits = wait_for_viewer && state.resolve_vm(&vm).is_ok_and(|vm| vm.spec.pc.is_some());
-        let command = |vm| match (waits, in_turn) {
-            (true, _) => VmCommand::StartVmForViewer { vm, host },
-            (false, true) => VmCommand::StartVmInOrder { vm },
-            (false, false) => VmCommand::StartVm { vm, host },
-        };
-        self.task(&principal, meta, &vm, |vm| Command::Vm(command(vm))).await
+        if let Ok(vm) = state.resolve_vm(&vm)
+            && !state.has_feature(Feature::ExplainedStarts)
+            && views::answered(&state, meta.as_ref()).is_none()
+        {
+            views::found(state.check_host_is_not_down(vm))?;
+        }
+        snapshots::wait_until_resumable(&self.context, &vm).await;
+        let for_viewer = wait_for_viewer && state.resolve_vm(&vm).is_ok_and(|vm| vm.spec.pc.is_some());
+        let in_order = in_turn && host.is_none() && !for_viewer;
+        self.task(&principal, meta, &vm, |vm| VmCommand::StartVm { vm, host, in_order, for_viewer }.into())
+            .await
     }
 
     async fn stop(&self, request: Request<StopVmRequest>) -> Result<Response<Task>, Status> {
         let principal = require_user(&request)?;
         let StopVmRequest { meta, vm, force, guest_timeout_s, in_turn } = request.into_inner();
         let mode = if force { StopMode::Force } else { StopMode::Clean };
-        // Ignore the requested guest shutdown timeout until all hosts support it; older hosts use one fixed timeout for
-        // all guests.
-        let knows = self.context.consensus.local().has_feature(Feature::StopTimes);
-        let command = |vm| match (mode, if knows { guest_timeout_s } else { 0 }) {
-            (StopMode::Clean, 0) if knows && in_turn => VmCommand::StopVmInOrder { vm },
-            (StopMode::Clean, seconds @ 1..) => VmCommand::StopVmWithin { vm, seconds },
-            (mode, _) => VmCommand::StopVm { vm, mode },
-        };
-        self.task(&principal, meta, &vm, |vm| Command::Vm(command(vm))).await
+        let within_s = (!force && guest_timeout_s > 0).then_some(guest_timeout_s);
+        let in_order = in_turn && !force && within_s.is_none();
+        self.task(&principal, meta, &vm, |vm| VmCommand::StopVm { vm, mode, within_s, in_order }.into()).await
     }
 
     async fn reboot(&self, request: Request<StopVmRequest>) -> Result<Response<Task>, Status> {
@@ -353,7 +348,7 @@ impl VmService for VmApi {
             "" => None,
             host => Some(views::found(state.resolve_host(host))?.id),
         };
-        crate::vm::start_check::wait_for_snapshots(&self.context, &vm).await;
+        snapshots::wait_until_resumable(&self.context, &vm).await;
         let command = |vm| Command::Vm(VmCommand::WakeVm { vm, host, discard });
         self.task(&principal, meta, &vm, command).await
     }
@@ -466,7 +461,7 @@ impl VmService for VmApi {
             self.context.change(&principal, None, VmCommand::ForgetVmPassword { vm: id }.into()).await?;
         }
         // Record the SSH keys in the pool state only now, so that the pool never enforces keys that the guest refused.
-        let is_recorded = vm.spec.seed.is_some() && state.has_feature(Feature::GuestSettings);
+        let is_recorded = vm.spec.seed.is_some();
         let Some(Change::SshKeys(set)) = change.filter(|_| is_recorded) else {
             return Ok(Response::new(views::vm(&state, vm)));
         };

@@ -76,14 +76,23 @@ pub async fn create(
 ) -> Result<Task, Status> {
     let SnapshotVmRequest { meta, vm, name, no_freeze, memory, description } = request;
     let vm = views::found(context.read().await?.resolve_vm(&vm))?.id;
-    let command = match memory {
-        _ if !description.is_empty() => {
-            VmCommand::SnapshotVmWithDescription { vm, name, freeze: !no_freeze, memory, description }
-        }
-        true => VmCommand::SnapshotVmWithMemory { vm, name },
-        false => VmCommand::SnapshotVm { vm, name, freeze: !no_freeze },
-    };
+    let command = VmCommand::SnapshotVm { vm, name, freeze: !no_freeze, memory, description };
     begin(context, principal, meta, command).await
+}
+
+/// How long a resume waits for snapshot operations; shorter than a client's timeout.
+const SNAPSHOT_WAIT: std::time::Duration = std::time::Duration::from_secs(4);
+
+/// Waits until no snapshot of a suspended VM is being taken or deleted, since the pool refuses to resume it meanwhile.
+pub async fn wait_until_resumable(context: &NodeContext, vm: &str) {
+    let is_busy = |state: &PoolState| {
+        let suspended = state.resolve_vm(vm).ok().filter(|vm| vm.is_suspended());
+        let mut disks = suspended.iter().flat_map(|vm| vm.running_spec().volumes());
+        disks.any(|disk| state.volumes.get(&disk).is_some_and(|disk| state.work_for(disk).is_some()))
+    };
+    // After the timeout, the pool's rejection explains the cause.
+    let _ = tokio::time::timeout(SNAPSHOT_WAIT, context.consensus.watch().wait_for(|state| !is_busy(state)))
+        .await;
 }
 
 /// Reverts a VM to a snapshot.

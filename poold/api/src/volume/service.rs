@@ -17,8 +17,7 @@ use poold_host::supervisor::Supervisor;
 use pool_state::{
     Command, Outcome, PoolState,
     command::{SetVolume, VolumeCommand},
-    features::Feature,
-    state::{Host, Volume as StoredVolume, VolumeLimits},
+    state::{Host, Volume as StoredVolume},
 };
 use poold_host::transfers::{Imported, PartStream, VolumeTransfers};
 use proto::{
@@ -197,30 +196,14 @@ impl VolumeService for VolumeApi {
             Err(outcome) => return changed((outcome, before.clone())),
         };
         let SetVolumeRequest { meta, name, replicas, operations_per_s_max, bytes_per_s_max, .. } = request;
-        let limits_only = name.is_none() && replicas.is_none();
-        if !limits_only || before.has_feature(Feature::Changes) {
-            let set = SetVolume {
-                volume: volume.id,
-                name,
-                replicas,
-                operations_per_s: operations_per_s_max,
-                bytes_per_s: bytes_per_s_max,
-            };
-            return changed(
-                self.context.change(&principal, meta, VolumeCommand::SetVolume(set).into()).await?,
-            );
-        }
-        // Merge the requested I/O limits with the current ones: an omitted limit is unchanged, and 0 removes it.
-        let merged = |wanted: Option<u64>, present: Option<u64>| match wanted {
-            None => present,
-            Some(wanted) => (wanted > 0).then_some(wanted),
+        let set = SetVolume {
+            volume: volume.id,
+            name,
+            replicas,
+            operations_per_s: operations_per_s_max,
+            bytes_per_s: bytes_per_s_max,
         };
-        let limits = VolumeLimits {
-            operations_per_s: merged(operations_per_s_max, volume.limits.operations_per_s),
-            bytes_per_s: merged(bytes_per_s_max, volume.limits.bytes_per_s),
-        };
-        let command = Command::Volume(VolumeCommand::LimitVolume { volume: volume.id, limits });
-        changed(self.context.change(&principal, meta, command).await?)
+        changed(self.context.change(&principal, meta, VolumeCommand::SetVolume(set).into()).await?)
     }
 
     async fn explain(&self, request: Request<VolumeRef>) -> Result<Response<v1::VolumeExplanation>, Status> {

@@ -266,7 +266,8 @@ impl HostConfig {
         {
             let (oldest, newest) = (features::OLDEST, features::NEWEST);
             let remedy = if level < oldest {
-                features::upgrade_instructions(oldest)
+                "remove the line on every host. If the pool is running, do that with poold 0.4, restart the daemons, and upgrade when \
+                 `poolctl upgrade status` shows level 7".to_owned()
             } else {
                 "remove the line".to_owned()
             };

@@ -96,7 +96,7 @@ pub const KEYS: &[Key] = &[
         "storage_address",
         "\"198.51.100.3:7443\"",
         Some("`listen`"),
-        "IP:PORT (UDP) of the block store on a dedicated network. The other hosts use it at feature level 5.",
+        "IP:PORT (UDP) of the block store on a dedicated network.",
     ),
     key(
         "migration_address",

@@ -151,7 +151,7 @@ impl Consensus {
     /// The stores can't be opened or contradict each other.
     pub async fn start(options: StartOptions<'_>) -> Result<Self, StartError> {
         let (log, store, state) = open_stores(&options).await?;
-        let members = store.members();
+        let (members, rises) = (store.members(), store.rises());
         let clients = HostClients::new(options.host, options.identity, state.clone());
         let (durability, disk) = (log.durability(), log.disk_probe());
         let last_at_start = log.last().map_err(|error| StartError::Raft { cause: error.to_string() })?;
@@ -178,6 +178,8 @@ impl Consensus {
             clients.clone(),
         ));
         tokio::spawn(heartbeats::run(raft.clone(), options.timing, polling::next));
+        let purge = super::purge::run(raft.clone(), rises, options.data_dir.to_owned());
+        tokio::spawn(stop.clone().run_until_cancelled_owned(purge));
         tokio::spawn(quorum.clone().run(raft.clone(), options.timing, stop.clone()));
         tokio::spawn(health.clone().run(raft.clone(), clients.clone(), polling::next));
         // Tolerate up to two election timeouts without contact to a quorum. Within that time, a newly elected leader

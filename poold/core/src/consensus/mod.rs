@@ -28,6 +28,7 @@ mod membership;
 mod network;
 mod pledge;
 mod propose;
+mod purge;
 mod quorum;
 mod quorum_check;
 mod read;

@@ -19,7 +19,7 @@ use proto::v1::RaftMessage;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use std::future::Future;
 use std::time::Duration;
-use tonic::{Code, Response, Status};
+use tonic::{Response, Status};
 
 /// Delay before an unreachable peer is retried; short, since a pool has few peers.
 const RETRY: Duration = Duration::from_millis(200);
@@ -75,13 +75,8 @@ impl Electorate for HostClients {
         let message = &RaftMessage { target: voter, payload: postcard::to_vec(&request).ok()? };
         let call = |channel| async move { raft_client(channel).pre_vote(message.clone()).await };
         let reply = self.on_any_link(HostId(voter), address, call).await;
-        // Hosts of release 0.1 don't implement pre-vote; count them as granting it, and let the real vote decide.
-        let is_old = reply.as_ref().is_err_and(|status| status.code() == Code::Unimplemented);
-        self.note_reachable(HostId(voter), reply.as_ref().err().filter(|_| !is_old));
-        match reply {
-            Ok(reply) => payload(&reply.into_inner().payload).ok(),
-            Err(_) => is_old.then_some(true),
-        }
+        self.note_reachable(HostId(voter), reply.as_ref().err());
+        payload(&reply.ok()?.into_inner().payload).ok()
     }
 
     async fn can_lead(&self, voter: u64, address: &str, request: CanLead) -> bool {

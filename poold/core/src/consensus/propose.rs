@@ -8,7 +8,7 @@ use super::{Applied, payload};
 use crate::clock::pool_ms;
 use futures::FutureExt as _;
 use openraft::error::{ClientWriteError, RaftError};
-use pool_state::{Command, Entry, EntryForm, Outcome, PoolState, Rejection, Seed, features::Feature};
+use pool_state::{Command, Entry, EntryForm, Outcome, PoolState, Rejection, Seed};
 use proto::HostId;
 use proto::v1::RaftMessage;
 use serde::{Deserialize, Serialize};
@@ -67,15 +67,13 @@ enum Attempt {
 
 /// Wraps a command in a log entry with a request ID, a timestamp and a random seed.
 fn stamp(command: Command, meta: ProposeMeta, state: &PoolState) -> Result<Entry, ProposeError> {
-    // Use the old positional encoding until the feature level guarantees that all hosts can read named fields.
-    let names = state.has_feature(Feature::NamedEntries);
     let entry = Entry {
-        form: if names { EntryForm::Names } else { EntryForm::Positions },
+        form: EntryForm::Names,
         request_id: Some(meta.request_id.unwrap_or_else(|| uuid::Uuid::new_v4().to_string())),
         principal: meta.principal,
         time_ms: pool_ms(),
         seed: Seed(rand::random()),
-        command,
+        command: state.readable_form(command),
     };
     entry.check().map_err(|error| ProposeError::Invalid { cause: error.to_string() })?;
     Ok(entry)
@@ -142,17 +140,17 @@ impl Consensus {
     /// checks this too, but by then the entry is in the Raft log, where it would stop any daemon that can't decode it.
     async fn check_feature_level(&self, command: &Command) -> Result<Arc<PoolState>, ProposeError> {
         let local = self.unfiltered();
-        if local.check_level(command).is_ok() {
+        if command.feature().is_none() || local.check_level(&local.readable_form(command.clone())).is_ok() {
             return Ok(local);
         }
         // The local state may be stale and show too low a feature level, so check again with a linearizable read.
         let state = self.read_linearizable().await.map_err(|_| ProposeError::NoQuorum)?;
-        state.check_level(command)?;
+        state.check_level(&state.readable_form(command.clone()))?;
         Ok(state)
     }
 
     async fn attempt(&self, entry: &Entry, deadline: Instant) -> Result<Attempt, ProposeError> {
-        match self.leader() {
+        match self.leader().filter(|_| !self.unfiltered().defers(&entry.command)) {
             None => Ok(Attempt::NotProposed),
             // A local proposal is not repeated, so it needs no per-attempt timeout.
             Some(leader) if leader == self.host_id() => {
@@ -203,6 +201,9 @@ impl Consensus {
         // Check the command against the pool's feature level. The check in the proposer doesn't cover the leader's own
         // commands or forwarded ones.
         self.unfiltered().check_level(&entry.command)?;
+        if self.unfiltered().defers(&entry.command) {
+            return Ok(Attempt::NotProposed);
+        }
         // Set the entry's timestamp from the leader's clock, because the leader later compares it with that same clock.
         entry.time_ms = pool_ms();
         match self.raft().client_write(entry).await {

@@ -15,6 +15,9 @@ pub enum ReadError {
     /// No quorum confirmed the leader in time.
     #[error("no quorum of the pool's voters can be reached")]
     NoQuorum,
+    /// The pool was stored by an older release, and has not raised its feature level yet.
+    #[error("the pool is being converted from an older release")]
+    Unconverted,
     /// The local Raft has stopped.
     #[error("consensus has stopped on this host: {cause}")]
     Stopped { cause: String },
@@ -42,7 +45,7 @@ impl Consensus {
         };
         let state = self.applied_by(index, deadline).await?;
         self.contact.record(asked);
-        Ok(state)
+        if state.awaits_conversion() { Err(ReadError::Unconverted) } else { Ok(state) }
     }
 
     /// Waits until this host has applied the entry at `index`, such as one just acknowledged, and returns the state.

@@ -41,6 +41,8 @@ pub struct StateStore {
     /// Tracks how much of the local Raft log is durable, so that an entry is applied only once it is. `None` if no log
     /// supplies the entries.
     log: Option<Durability>,
+    /// Index of the last applied entry that has raised the feature level, or 0.
+    rise: watch::Sender<u64>,
 }
 
 impl StateStore {
@@ -57,7 +59,18 @@ impl StateStore {
         let content = snapshots.newest()?.map(|(content, _)| content).unwrap_or_default();
         let (publish, published) = watch::channel(Arc::new(content.state.clone()));
         let members = watch::Sender::new(content.membership.clone());
-        Ok((Self { content, snapshots, publish, members, logged_up_to: 0, log: None }, published))
+        Ok((
+            Self {
+                content,
+                snapshots,
+                publish,
+                members,
+                logged_up_to: 0,
+                log: None,
+                rise: watch::Sender::new(0),
+            },
+            published,
+        ))
     }
 
     /// Checks that the state includes every entry up to `purged`, the last one that the Raft log has dropped.
@@ -91,6 +104,12 @@ impl StateStore {
         self.members.subscribe()
     }
 
+    /// Subscribes to the index of the last entry that has raised the feature level.
+    #[must_use]
+    pub fn rises(&self) -> watch::Receiver<u64> {
+        self.rise.subscribe()
+    }
+
     /// Returns the ID of the last applied entry.
     #[must_use]
     pub fn last_applied(&self) -> Option<LogId<u64>> {
@@ -109,7 +128,11 @@ impl StateStore {
         match entry.payload {
             EntryPayload::Normal(entry) => {
                 let audited = self.content.state.describe(&entry.command);
+                let level = self.content.state.settings.feature_level;
                 let result = self.content.state.apply(log_id.index, &entry);
+                if level != 0 && self.content.state.settings.feature_level > level {
+                    self.rise.send_replace(log_id.index);
+                }
                 if let Some((action, object)) = audited.filter(|_| log_id.index > self.logged_up_to) {
                     log_applied(log_id.index, &entry, (action, &object), &result);
                 }

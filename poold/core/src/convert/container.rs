@@ -76,9 +76,6 @@ pub fn change(
     found(require_setting(secrets.len() == container.secrets.len(), || {
         "a secret can have only one file".into()
     }))?;
-    if !container.secret_files.is_empty() {
-        found(state.check_feature(proto::Feature::ContainerApplications))?;
-    }
     spec.set_container(container);
     Ok(additions)
 }

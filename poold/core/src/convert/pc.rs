@@ -4,7 +4,6 @@ use super::names::{image, image_name, volume_name};
 use crate::status::{found, rejected};
 use pool_state::{
     PoolState,
-    features::Feature,
     rejection::PcRejection,
     spec::{PcSpec, VmSpec},
 };
@@ -70,13 +69,9 @@ fn new_hardware(state: &PoolState, os: GuestOs) -> PcSpec {
     if let Some(newest) = state.newest_machine_type() {
         pc.machine_type.clone_from(newest);
     }
-    if state.has_feature(Feature::DiskProfiles) {
-        pc.disk_profile = DiskProfile::Modern;
-    }
-    if state.has_feature(Feature::PcHardware) {
-        pc.cpu_model = CpuModel::Host;
-        SERIAL_OF_UUID.clone_into(&mut pc.serial_number);
-    }
+    pc.disk_profile = DiskProfile::Modern;
+    pc.cpu_model = CpuModel::Host;
+    SERIAL_OF_UUID.clone_into(&mut pc.serial_number);
     pc
 }
 
@@ -268,16 +263,13 @@ mod tests {
     }
 
     #[test]
-    fn only_new_vms_at_level_7_get_modern_disks() {
-        let at = |level, spec: &mut VmSpec| {
-            let mut state = PoolState::default();
-            state.settings.feature_level = level;
-            change(&state, spec, Some(Q35), &v1::PcSpec::default()).unwrap();
-            (spec.pc.as_ref().unwrap().disk_profile, spec.level())
+    fn only_new_vms_get_modern_disks() {
+        let profile = |mut spec: VmSpec| {
+            change(&PoolState::default(), &mut spec, Some(Q35), &v1::PcSpec::default()).unwrap();
+            spec.pc.unwrap().disk_profile
         };
-        let old = &mut VmSpec::default();
-        assert_eq!([at(6, old), at(7, old)], [(DiskProfile::Legacy, Some(6)); 2]);
-        assert_eq!(at(7, &mut VmSpec::default()), (DiskProfile::Modern, Some(7)));
+        let old = VmSpec { pc: Some(Box::new(PcSpec::new(GuestOs::Linux))), ..VmSpec::default() };
+        assert_eq!([profile(old), profile(VmSpec::default())], [DiskProfile::Legacy, DiskProfile::Modern]);
     }
 
     #[test]

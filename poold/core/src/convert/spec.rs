@@ -9,7 +9,6 @@ use super::{
 use crate::status::{detailed, found};
 use pool_state::{
     PoolState, Rejection,
-    features::Feature,
     rejection::{ContainerRejection, ObjectKind, VmRejection, require_setting},
     spec::{DiskSpec, GuestSeed, HaPolicy, NicSpec, PciBus, VmSpec},
     state::{ContentHash, Vm},
@@ -176,7 +175,6 @@ pub fn with_changed_nics(
 ) -> Result<VmSpec, Status> {
     let before = spec.nics.clone();
     for change in changes {
-        found(state.check_feature(Feature::GuestSettings))?;
         let position = nic_position(state, vm, &before, &change.nic)?;
         let mut nic = spec.nics[position].clone();
         if !change.network.is_empty() {

@@ -61,6 +61,18 @@ pub async fn announce(
     gather(options, own, BeginStartRequest { start, attempt, address }).await
 }
 
+/// Asks the other hosts once whether they run a release that converts a stored pool. Hosts that don't answer are left out.
+pub async fn ask_releases(options: &AskOptions) -> Vec<(HostId, bool)> {
+    let converts = async |(host, address): &(HostId, String)| {
+        let mut client = options.clients.starts_at(*host, address).ok()?;
+        match timeout(options.limit, client.begin(BeginStartRequest::default())).await.ok()? {
+            Ok(answer) => Some((*host, answer.into_inner().oldest_level > 0)),
+            Err(status) => (status.code() == Code::Unimplemented).then_some((*host, false)),
+        }
+    };
+    futures::future::join_all(options.others.iter().map(converts)).await.into_iter().flatten().collect()
+}
+
 async fn gather(
     options: &AskOptions,
     own: OwnStarts,
@@ -124,7 +136,7 @@ async fn query_peer(
 /// Converts a peer's gRPC error for a start counter query into an answer; `None` means retry the query.
 fn answer_of_error(status: &Status) -> Option<PeerAnswer> {
     match status.code() {
-        // The peer runs a version without start counters.
+        // The peer was removed from the pool.
         Code::Unimplemented => Some(PeerAnswer::NoInformation),
         Code::PermissionDenied if reason(status) == "HOST_REMOVED" => {
             Some(PeerAnswer::Knows { start: 0, is_member: Some(false), has_leader: true, is_voter: false })

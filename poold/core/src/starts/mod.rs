@@ -26,7 +26,7 @@ mod record;
 mod round;
 mod service;
 
-pub use ask::{AskOptions, announce, ask};
+pub use ask::{AskOptions, announce, ask, ask_releases};
 pub use monitor::{MustStop, monitor_starts};
 pub use round::{RoundResult, StartRefused};
 pub use service::StartApi;

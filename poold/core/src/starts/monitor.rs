@@ -9,7 +9,6 @@ use crate::consensus::{Consensus, ProposeMeta};
 use pool_state::{
     Command, PoolState,
     command::HostCommand,
-    features::Feature,
     state::{Host, HostState, StartCountedBy},
 };
 use proto::HostId;
@@ -67,9 +66,7 @@ pub async fn monitor_starts(
         if let Err(error) = starts.learn(&state, me) {
             tracing::warn!(%error, "failed to record the start counters of the other hosts");
         }
-        if let Some(host) = state.hosts.get(&me).filter(|host| host.is_member())
-            && state.has_feature(Feature::CountedStarts)
-        {
+        if let Some(host) = state.hosts.get(&me).filter(|host| host.is_member()) {
             settle(&starts, host, &consensus).await?;
         }
         // Check that a leader responds now: the leader that openraft reports may be remembered from before the restart.

@@ -28,8 +28,7 @@ pub enum PeerAnswer {
         /// Whether the asking host is a voter in the peer's pool.
         is_voter: bool,
     },
-    /// The peer can't say how often this host's daemon has started, for example because its version doesn't count
-    /// starts.
+    /// The peer can't say how often this host's daemon has started, for example because it was removed.
     NoInformation,
 }
 

@@ -65,7 +65,13 @@ impl StartService for StartApi {
         }
         let is_voter = self.consensus.as_ref().is_some_and(|consensus| consensus.is_voter(host));
         let (is_member, has_leader) = (is_member(&state, host), self.starts.has_led());
-        Ok(Response::new(BeginStartResponse { known_start, is_member, has_leader, is_voter }))
+        Ok(Response::new(BeginStartResponse {
+            known_start,
+            is_member,
+            has_leader,
+            is_voter,
+            oldest_level: pool_state::features::OLDEST,
+        }))
     }
 }
 

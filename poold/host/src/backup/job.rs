@@ -16,7 +16,6 @@ use pool_state::{
     state::{BackupJob, BackupWork, JobOrigin, RepositoryKey},
 };
 use poold_core::{clock::milliseconds, progress::Progress, status::found};
-use proto::Feature;
 use std::{collections::BTreeSet, convert::Infallible, sync::Arc, time::Duration};
 use tokio::sync::mpsc;
 use tonic::Status;
@@ -60,8 +59,7 @@ pub(super) fn volume_report(
     }
     let volumes =
         Some(volumes).filter(|it| it.iter().map(String::len).sum::<usize>() <= VOLUME_INDEX_BYTES_MAX);
-    (state.has_feature(Feature::CompleteRestores) && known.volumes != volumes)
-        .then(|| BackupCommand::ReportVolumes { repository: key.clone(), volumes })
+    (known.volumes != volumes).then(|| BackupCommand::ReportVolumes { repository: key.clone(), volumes })
 }
 
 impl<'a> Job<'a> {

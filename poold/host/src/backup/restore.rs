@@ -19,7 +19,7 @@ use pool_state::{
 };
 use poold_core::{progress::Progress, status::unexpected, transfer_sessions::TransferGuard};
 use proto::{
-    ByteCount, Feature, TaskId, VolumeId,
+    ByteCount, TaskId, VolumeId,
     limits::{CHUNK_BYTES, is_valid_name},
     names::disk_name,
     v1::VolumePiece,
@@ -131,15 +131,9 @@ impl Restore<'_, '_> {
             disks.push(disk);
         }
         let vm = if options.folder.is_none() { Some(Box::new(self.vm(&disks).await?)) } else { None };
-        let details =
-            self.job.state().has_feature(Feature::CompleteRestores).then(|| Box::new(self.details.clone()));
+        let details = Box::new(self.details.clone());
         self.job
-            .report(BackupCommand::Restored {
-                attempt: self.job.record.current(),
-                disks,
-                vm,
-                details: details.unwrap_or_default(),
-            })
+            .report(BackupCommand::Restored { attempt: self.job.record.current(), disks, vm, details })
             .await
     }
 

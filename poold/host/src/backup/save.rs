@@ -17,7 +17,7 @@ use pool_state::{
     state::{BackupRepository, BackupSource, Capture},
 };
 use poold_core::{clock::pool_ms, consensus::backup, status::found};
-use proto::{BackupPlanId, Feature};
+use proto::BackupPlanId;
 use std::sync::Arc;
 use tonic::Status;
 
@@ -142,10 +142,7 @@ impl Job<'_> {
                 },
                 name: found(state.volume(disk.volume))?.name.clone(),
                 size_bytes: found(state.snapshot(disk.snapshot))?.size.0,
-                identity: match state.has_feature(Feature::CompleteRestores) {
-                    true => state.backup_path(BackupSource::Volume(disk.volume)),
-                    false => String::new(),
-                },
+                identity: state.backup_path(BackupSource::Volume(disk.volume)),
             };
             // Changes mean something only if the parent has the same volume in this folder.
             let since = base.and_then(|(base, parent)| {

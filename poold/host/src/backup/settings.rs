@@ -13,7 +13,7 @@ use pool_state::{
     },
 };
 use poold_core::status::{detailed, found};
-use proto::{Feature, ImageId, NetworkId};
+use proto::{ImageId, NetworkId};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use tonic::{Code, Status};
@@ -175,7 +175,7 @@ impl Settings {
             let TemplateVersion { number, user, source, .. } =
                 version.ok_or_else(|| Status::aborted("the version was deleted"))?;
             settings.template = Some(SavedTemplate { number, user, source });
-        } else if state.has_feature(Feature::CompleteRestores) {
+        } else {
             let volumes = capture.disks.iter().filter_map(|disk| state.volumes.get(&disk.volume));
             settings.volumes = volumes.map(|volume| state.volume_identity(volume)).collect();
         }

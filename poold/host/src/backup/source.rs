@@ -2,10 +2,7 @@
 //! continues when the VM migrates, stops or restarts.
 
 use super::reader::BackupReader;
-use crate::{
-    supervisor::{MachineError, owner_of},
-    transfers::VolumeTransfers,
-};
+use crate::{supervisor::owner_of, transfers::VolumeTransfers};
 use backup_protocol::{PIECE_BYTES, Part, Pieces, ReadOptions};
 use bytes::Bytes;
 use futures::{
@@ -185,11 +182,6 @@ impl VolumeReader {
                 Err(_) => Status::aborted("its replicas don't answer"),
             };
             match status.code() {
-                Code::Unimplemented => {
-                    return Err(Status::failed_precondition(
-                        MachineError::TooOld { call: "backups" }.to_string(),
-                    ));
-                }
                 Code::DataLoss | Code::InvalidArgument => return Err(status),
                 code if code == Code::NotFound || Instant::now() >= end => {
                     return Err(Status::aborted(status.message()));

@@ -1,6 +1,6 @@
 //! The leader's task that reports hosts which don't follow the Raft log.
 
-use pool_state::{command::HostCommand, features::Feature, state::Impairment};
+use pool_state::{command::HostCommand, state::Impairment};
 use poold_core::{clock::boottime, context::NodeContext, polling};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -33,7 +33,7 @@ async fn watch(context: &NodeContext, term: u64) {
         polling::next(INTERVAL).await;
         let state = context.consensus.local();
         let earlier = std::mem::take(&mut expected);
-        if !context.consensus.may_accept() || !state.has_feature(Feature::HostHealth) {
+        if !context.consensus.may_accept() {
             continue;
         }
         for host in state.members().map(|it| it.id).filter(|it| state.is_responsive(*it)) {

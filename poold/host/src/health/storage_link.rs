@@ -5,9 +5,9 @@
 use crate::supervisor::Supervisor;
 use futures::future::{BoxFuture, Shared};
 use futures::{FutureExt as _, StreamExt as _, stream};
+use pool_state::PoolState;
 use pool_state::command::{Command, HostCommand, MigrationCommand};
 use pool_state::state::{Host, Impairment};
-use pool_state::{PoolState, features::Feature};
 use poold_core::clock::{boottime, pool_ms};
 use poold_core::reach::{Port, Protocol, Reach};
 use poold_core::{context::NodeContext, polling};
@@ -119,7 +119,7 @@ async fn watch(context: &NodeContext, supervisor: &Supervisor) {
     loop {
         polling::next(INTERVAL).await;
         let state = context.consensus.local();
-        let is_cut_off = state.has_feature(Feature::HostHealth) && is_cut_off(context, &state).await;
+        let is_cut_off = is_cut_off(context, &state).await;
         since = is_cut_off.then(|| since.unwrap_or_else(boottime));
         let was_present = state.is_impaired(host, impairment);
         let is_present = since.is_some_and(|since| was_present || boottime() - since >= CUT_OFF_AFTER);

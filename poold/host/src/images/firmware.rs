@@ -73,8 +73,7 @@ pub fn hosts_with_qemu(state: &PoolState) -> impl Iterator<Item = &Host> {
 pub async fn ensure(context: &NodeContext, principal: &Principal, spec: &VmSpec) -> Result<(), Status> {
     let state = context.consensus.local();
     let is_needed = spec.pc.as_ref().is_some_and(|pc| state.default_firmware(pc).is_none());
-    // At a lower feature level, the command that follows is rejected with the better reason.
-    if !is_needed || !state.has_feature(pool_state::features::Feature::Q35) {
+    if !is_needed {
         return Ok(());
     }
     // Finish even if the client's attempt times out, so that its next attempt finds the image.

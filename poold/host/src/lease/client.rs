@@ -167,14 +167,9 @@ async fn renew(context: &NodeContext, leader: &LeaderHandle, request: RenewLease
         Ok(response) => {
             let RenewLeaseResponse { ttl_ms, lease_ms, applied_index: applied, pool_ms, .. } =
                 response.into_inner();
-            if pool_ms == 0 {
-                // The leader runs an older release, which does not report the pool's time.
-                leader.clocks.trust_own();
-            } else if ttl_ms > 0 && boottime().saturating_sub(sent) < clock::TOLERANCE / 2 {
+            if ttl_ms > 0 && boottime().saturating_sub(sent) < clock::TOLERANCE / 2 {
                 clock::agree(pool_ms);
             }
-            let lease_ms =
-                if lease_ms == 0 { context.consensus.local().settings.timing.lease_ttl_ms } else { lease_ms };
             Some(Renewed { ttl_ms, lease_ms, applied })
         }
         Err(status) => {
@@ -192,6 +187,7 @@ fn renewal(context: &NodeContext, supervisor: &Supervisor, boot_id: &str) -> Ren
         // No release reads this field.
         incarnation: String::new(),
         applied_index: context.consensus.local().revision,
+        feature_level: context.feature_level,
         vms: processes.iter().filter_map(|process| process.key.subject.vm()).map(|vm| vm.0).collect(),
         clock_ms: unix_ms(),
     }
@@ -290,15 +286,11 @@ async fn extend(
 ) {
     let Some(machine) = supervisor.machine(key) else { return };
     let state = context.consensus.unfiltered();
-    let status = supervisor.process(key).and_then(|process| process.status);
-    let is_current = status.is_some_and(|status| status.fenced_revision.is_some());
-    // An older process was started with the timing of `poold init`, whose renewal interval never changes.
-    let old_exit_ms = 3 * state.settings.timing.lease_renew_ms;
     let request = ExtendLeaseRequest {
         lease_ms: lease.length_ms,
         unfenced: key.subject.vm().is_some() && state.unfenced.get(&context.host) == Some(&Unfenced::Active),
         revision: state.revision,
-        deadline_boottime_ns: if is_current { lease.deadline_ns } else { lease.deadline_with(old_exit_ms) },
+        deadline_boottime_ns: lease.deadline_ns,
         placement_confirmed: placement == Placement::Confirmed,
     };
     match machine.extend_lease(request).await {

@@ -33,12 +33,10 @@ impl Clocks {
         Self { started: boottime(), samples: Arc::default() }
     }
 
-    /// Records a host's wall-clock time. Hosts of older releases send 0, which is ignored.
+    /// Records a host's wall-clock time.
     pub(super) fn note(&self, host: HostId, unix_ms: u64) {
-        if unix_ms != 0 {
-            let sample = Sample { received: boottime(), unix_ms };
-            self.samples.lock().unwrap_or_else(PoisonError::into_inner).insert(host, sample);
-        }
+        let sample = Sample { received: boottime(), unix_ms };
+        self.samples.lock().unwrap_or_else(PoisonError::into_inner).insert(host, sample);
     }
 
     /// Returns how far each other host's clock is ahead of this machine's, in milliseconds.

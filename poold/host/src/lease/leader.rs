@@ -8,7 +8,6 @@ use super::decisions::{self, Decision};
 use pool_state::lease::GuestRenewal;
 use pool_state::{
     PoolState,
-    features::Feature,
     lease::{LeaseCommand, LeaseEvent, LeaseTable},
     planner::{self, LeaderView},
 };
@@ -203,10 +202,8 @@ async fn table_task(context: &NodeContext, mut queue: LeaderQueue, decisions: mp
 
 /// Tells the lease table which hosts the pool state records as no longer renewing their leases, and since when.
 fn sync_silences(table: &mut LeaseTable, state: &PoolState) {
-    if state.has_feature(Feature::Silences) {
-        let silences = state.silences.iter().map(|(host, silence)| (*host, *silence)).collect();
-        table.handle(now_ms(), LeaseEvent::Silences(silences));
-    }
+    let silences = state.silences.iter().map(|(host, silence)| (*host, *silence)).collect();
+    table.handle(now_ms(), LeaseEvent::Silences(silences));
 }
 
 /// Waits for the lease table's next tick; a follower first waits to become leader. Returns as soon as this host loses

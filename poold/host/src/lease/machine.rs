@@ -3,7 +3,7 @@
 //! After a reboot, the host's old VM processes are gone, so it takes a lease and restarts them at once. On another
 //! machine, they may still run under the last lease.
 
-use pool_state::{PoolState, features::Feature};
+use pool_state::PoolState;
 use poold_core::{context::NodeContext, identity::write_private};
 use std::fs;
 
@@ -34,13 +34,9 @@ pub async fn await_fencing(context: &NodeContext) {
         }
         Err(_) => {}
     }
-    let record = async move {
-        if states.wait_for(|state| state.has_feature(Feature::RecoveryTime)).await.is_ok() {
-            let written = tokio::task::spawn_blocking(move || write_private(&path, own.as_bytes())).await;
-            if let Ok(Err(error)) = written {
-                tracing::warn!(%error, "can't record the identity of this machine");
-            }
+    tokio::task::spawn_blocking(move || {
+        if let Err(error) = write_private(&path, own.as_bytes()) {
+            tracing::warn!(%error, "can't record the identity of this machine");
         }
-    };
-    tokio::spawn(context.shutdown.clone().run_until_cancelled_owned(record));
+    });
 }

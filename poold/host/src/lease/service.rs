@@ -37,6 +37,12 @@ impl LeaseService for LeaseApi {
         if caller != host {
             return Err(Status::permission_denied(format!("{caller} asked for the lease of {host}")));
         }
+        // Such a daemon can't read the snapshot that has replaced the log, so it would look up, but never act.
+        if self.context.consensus.unfiltered().is_too_old(host, request.get_ref().feature_level) {
+            return Err(Status::failed_precondition(format!(
+                "{host} is too old for the pool: install a newer poold"
+            )));
+        }
         self.leader.clocks.note(host, request.get_ref().clock_ms);
         let LeaseGrant { ttl_ms, lease_ms } = self.leader.renew(&self.context.consensus, host).await;
         let leader_id = self.context.consensus.leader().map_or(0, |leader| leader.0);

@@ -62,7 +62,6 @@ use plan::DesiredNetworks;
 use pool_state::{
     Command, PoolState,
     command::{NetworkCommand, PrivateCommand},
-    features::Feature,
     state::{HostNetwork, NetworkFault, Unready, Vm},
 };
 use poold_core::context::NodeContext;
@@ -237,7 +236,7 @@ impl Networks {
             if let Some(public_key) = new_key {
                 context.report(PrivateCommand::TunnelKey { host: context.host, public_key }.into()).await;
             }
-            let known = state.hosts.get(&context.host).filter(|_| state.has_feature(Feature::HostNetworks));
+            let known = state.hosts.get(&context.host);
             let Some(known) = known.map(|host| &host.network) else { continue };
             let basis = ReportInputs {
                 revision: state.revision,
@@ -274,9 +273,6 @@ impl Networks {
             (self.ours(state), DesiredNetworks::of(state, &[]).at_host(state, self.context().host));
         let mut found =
             report::current_status(&ours, &wanted, &links, &basis.findings, basis.name_servers.clone());
-        if !state.has_feature(Feature::NatIsolation) {
-            found.mtus.clear();
-        }
         if self.shared.privilege == Privilege::None {
             let missing = Unready { fault: NetworkFault::Missing, reason: NOT_ROOT.to_owned() };
             found.unready = state.networks.keys().map(|network| (*network, missing.clone())).collect();
@@ -296,7 +292,7 @@ impl Networks {
     async fn report_missing(&self, state: &PoolState, id: NetworkId, problem: &Problem) {
         let known = state.hosts.get(&self.shared.context.host).map(|host| host.network.clone());
         let missing = Unready { fault: NetworkFault::Missing, reason: problem.to_string() };
-        if let Some(mut network) = known.filter(|_| state.has_feature(Feature::HostNetworks)) {
+        if let Some(mut network) = known {
             network.unready.insert(id, missing);
             self.shared.context.report(self.report(network)).await;
         }

@@ -11,7 +11,6 @@ use super::{Networks, arp, kernel::Kernel, link::Link, plan::DesiredNetworks};
 use pool_state::{
     Command, PoolState,
     command::NetworkCommand,
-    features::Feature,
     state::{Neighbour, NetworkLink, Vm},
 };
 use poold_core::context::ReportError;
@@ -82,7 +81,7 @@ impl Networks {
         for _ in 0..ROUNDS_MAX {
             let Some(vm) = state.vms.get(&id).filter(|vm| vm.epoch == key.epoch) else { return Ok(state) };
             let own = not_yet_probed(&mut asked, addresses_of(&state, vm));
-            if own.is_empty() || !state.has_feature(Feature::HostNetworks) {
+            if own.is_empty() {
                 return Ok(state);
             }
             let probes = own.into_iter().map(|(network, own)| self.neighbours(&state, network, own));

@@ -9,7 +9,6 @@ use super::unclaimed::Unclaimed;
 use pool_state::{
     PoolState,
     command::{Command, DiskCommand, DiskServes, HostCommand, ReportInventory, UpdateHost, VolumeCommand},
-    features::Feature,
     state::{HostState, StoreSpace},
     stored::{IsrCorrection, StoreContents},
 };
@@ -57,7 +56,7 @@ impl Housekeeper {
 
     /// Runs one housekeeping pass and returns the store's statistics.
     pub async fn pass(&mut self) -> StoreFacts {
-        if !self.is_upgraded && self.context.consensus.local().has_feature(Feature::StoreJournals) {
+        if !self.is_upgraded {
             self.server.upgrade_format().await;
             self.is_upgraded = true;
         }
@@ -240,10 +239,8 @@ impl Housekeeper {
             store = %self.store,
             count = due.len(),
             volumes = names.collect::<Vec<_>>().join(", "),
-            level = state.settings.feature_level,
             "this host's block store stays out of the pool for now: its replicas of these volumes do not match the pool's \
-             state. Below feature level 5 the pool would still treat them as valid; upgrade all daemons (`poolctl upgrade \
-             status`), or put the old disk back"
+             state, which has not recorded that yet"
         );
         false
     }

@@ -4,7 +4,6 @@ use super::{labels::Labels, unclaimed::Unclaimed};
 use pool_state::{
     PoolState,
     command::{Command, UnclaimedCommand},
-    features::Feature,
 };
 use poold_core::context::NodeContext;
 use proto::{ByteCount, StoreId, VolumeId};
@@ -38,9 +37,6 @@ fn due(
     unclaimed: &BTreeSet<VolumeId>,
     name: impl Fn(VolumeId) -> String,
 ) -> Vec<UnclaimedCommand> {
-    if !state.has_feature(Feature::ChosenCopies) {
-        return Vec::new();
-    }
     let is_known =
         |volume: &VolumeId| state.unclaimed.get(volume).is_some_and(|data| data.copy(store).is_some());
     let found = unclaimed.iter().filter(|volume| !is_known(volume)).map(|volume| {
@@ -67,7 +63,6 @@ mod tests {
     #[test]
     fn the_pool_hears_of_what_it_does_not_know_and_of_what_was_freed() {
         let mut state = PoolState::default();
-        state.settings.feature_level = 5;
         for (id, leaves) in [(5, true), (6, true), (7, false), (8, false)] {
             let (volume, name, used) = (VolumeId(id), String::new(), ByteCount(1));
             let copy = UnclaimedCopy { store: ME, name, used, since_ms: 1, announced_ms: None, leaves };
@@ -82,7 +77,5 @@ mod tests {
         let gone = |id| UnclaimedCommand::UnclaimedGone { volume: VolumeId(id), store: ME };
         let found = UnclaimedCommand::ReportUnclaimed { volume, store: ME, name, used: ByteCount(90) };
         assert_eq!(due, [found, gone(5), gone(8)]);
-        state.settings.feature_level = 4;
-        assert!(super::due(&state, ME, &used, &unclaimed, |_| String::new()).is_empty());
     }
 }

@@ -1,7 +1,7 @@
 //! Admission control for starting VM processes on this host.
 //!
 //! ```text
-//!                 ┌─▶ Unwatched     the pool's feature level lacks problem reports
+//!                 ┌─▶ Unwatched     nothing reports this host's problems
 //!  Undecided ─────┼─▶ Open ◀──────┐ the pool knows that VMs can run here
 //!                 └─▶ Closed ─────┘ a check or a failed start has shown that they can't
 //! ```
@@ -14,7 +14,7 @@ use std::{io, path::PathBuf};
 /// Whether VM processes may start on this host.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub enum Gate {
-    /// VM starts are allowed, and the pool's feature level is too low to record host problems. If `poold-vm` can't be
+    /// VM starts are allowed, and nothing reports this host's problems to the pool. If `poold-vm` can't be
     /// run, the VM simply fails.
     #[default]
     Unwatched,

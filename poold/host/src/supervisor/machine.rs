@@ -80,15 +80,10 @@ pub enum MachineError {
         /// The error message that the process returned.
         cause: String,
     },
-    /// The VM process runs an older release, which lacks the gRPC method that was called.
-    #[error(
-        "the VM still runs in a process of an older release, which does not support {call}: reboot it, or migrate it to another host"
-    )]
-    TooOld {
-        /// Name of the gRPC method.
-        call: &'static str,
-    },
 }
+
+/// Name of the socket in a process's directory.
+pub(super) const SOCKET: &str = "machine.sock";
 
 /// Client for one process's `Machine` service. Clones share the connection.
 #[derive(Clone)]
@@ -456,8 +451,7 @@ fn connect(socket: Arc<PathBuf>) -> MachineClient<Channel> {
     MachineClient::new(channel).max_decoding_message_size(proto::limits::GRPC_MESSAGE_BYTES_MAX)
 }
 
-/// Builds a stop request. Only VMs get the power button option: a volume process of release 0.1 that receives it exits
-/// without flushing.
+/// Builds a stop request. Only VMs have a power button.
 fn stop_request(subject: Subject, mode: StopMode) -> v1::MachineStopRequest {
     v1::MachineStopRequest {
         force: mode == StopMode::Kill,
@@ -477,7 +471,6 @@ fn classify(key: ProcessKey, call: &'static str, status: &Status) -> MachineErro
         Code::Unavailable | Code::DeadlineExceeded | Code::Cancelled | Code::Unknown => {
             MachineError::NoAnswer { key, call, cause }
         }
-        Code::Unimplemented => MachineError::TooOld { call },
         _ => MachineError::Failed { key, call, cause },
     }
 }

@@ -34,6 +34,7 @@ pub mod launch;
 mod machine;
 mod memory_cache;
 mod monitor;
+mod outdated;
 mod owners;
 mod process;
 pub mod qemu_ability;
@@ -50,6 +51,7 @@ pub use gate::Gate;
 pub use launch::{Inherited, Launch, Privilege};
 pub use machine::{Machine, MachineError};
 pub use memory_cache::{CachedMemory, MemoryCache, budget as kept_budget};
+pub use outdated::outdated_processes;
 pub use owners::owner_of;
 pub use process::ProcessError;
 pub use proto::{ProcessKey, StopMode, Subject};
@@ -563,7 +565,7 @@ impl Supervisor {
     }
 
     fn socket(&self, key: ProcessKey) -> PathBuf {
-        self.directory(key).join("machine.sock")
+        self.directory(key).join(machine::SOCKET)
     }
 
     /// Passes the tap of a hot-plugged NIC to a running process.

@@ -368,11 +368,6 @@ fn find(directory: &Path, key: ProcessKey) -> Result<ScannedProcess, ProcessErro
             // process.
             && is_locked(directory).map_err(at)?
         {
-            // Record the boot ID in the process's directory, since earlier releases didn't. Tolerate a failure, e.g. on
-            // a full disk.
-            if let Err(error) = note_boot(directory) {
-                tracing::warn!(process = %key, %error, "can't record the boot id");
-            }
             return Ok(ScannedProcess::Present(Process { key, directory: directory.to_owned(), pid, pidfd }));
         }
         std::thread::sleep(SCAN_PAUSE);

@@ -28,7 +28,7 @@ use poold_core::{
     transfer_sessions::TransferGuard,
 };
 use proto::{
-    ByteCount, Feature, TaskId, VmId, VolumeId,
+    ByteCount, TaskId, VmId, VolumeId,
     v1::{
         BootInspection, ImportVolumeHeader, ImportVolumePart, NewDisk, NewVm, NewVms, RequestMeta,
         import_volume_part::Part,
@@ -145,9 +145,8 @@ fn dry_run(state: &PoolState, named: &NewVms, replicas: Option<u32>) -> Result<V
             let (name, size) = (name.clone(), ByteCount(*size_bytes));
             let outcome = rehearse(VolumeCommand::CreateVolume { name, size, replicas }.into())?;
             let Outcome::Volume(volume) = outcome else { return Err(unexpected(outcome)) };
-            match is_firmware {
-                true => found(state.check_feature(Feature::WarmImports))?,
-                false => whole.spec.disks.insert(volumes.len().min(whole.spec.disks.len()), volume.into()),
+            if !is_firmware {
+                whole.spec.disks.insert(volumes.len().min(whole.spec.disks.len()), volume.into());
             }
             volumes.push(volume);
         }

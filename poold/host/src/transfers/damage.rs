@@ -5,11 +5,9 @@
 //! the closing of a volume each wait for a check of their own.
 
 use super::VolumeTransfers;
-use crate::supervisor::MachineError;
 use pool_state::{
     Command, PoolState,
     command::{RecordDamage, VolumeCommand},
-    features::Feature,
     state::{BlockRange, DamageFindings, Volume},
 };
 use poold_core::polling;
@@ -64,7 +62,7 @@ impl VolumeTransfers {
     /// unchanged, so the check is retried.
     async fn check(&self, (id, epoch): (VolumeId, Epoch), scrub: Option<TaskId>) {
         let state = self.context.consensus.local();
-        let owner = state.owner_process(id, epoch).filter(|_| state.has_feature(Feature::DamageReports));
+        let owner = state.owner_process(id, epoch);
         let (Some(key), Some(volume)) = (owner, state.volumes.get(&id)) else { return };
         let Some(machine) = self.supervisor.machine(key) else { return };
         let status = self.supervisor.process(key).and_then(|process| process.status);
@@ -73,7 +71,6 @@ impl VolumeTransfers {
         let stamp = state.damage_stamp(volume, known);
         let findings = match machine.volume_check(request(&state, volume)).await {
             Ok(checked) => findings(checked),
-            Err(MachineError::TooOld { .. }) => return,
             Err(error) => return tracing::debug!(volume = %id, %error, "can't check for damaged blocks"),
         };
         // Report to the pool only if the volume has or had damaged blocks, so that undamaged volumes add no Raft log

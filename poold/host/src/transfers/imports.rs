@@ -20,7 +20,7 @@ use poold_core::{
     status::{found, unexpected},
 };
 use proto::{
-    ByteCount, Feature, TaskId, VolumeId,
+    ByteCount, TaskId, VolumeId,
     v1::{self, BootInspection, ImportVolumeHeader, ImportVolumePart, VolumeEnd, import_volume_part::Part},
 };
 use std::sync::Arc;
@@ -98,9 +98,6 @@ impl VolumeTransfers {
         template: Option<NewTemplate>,
     ) -> Result<Imported, Status> {
         let ImportVolumeHeader { meta, name, size_bytes, replicas, template: named, vms: _, grows } = header;
-        if grows {
-            found(self.context.read().await?.check_feature(Feature::WarmImports))?;
-        }
         let transfer_session = self.context.transfer_sessions.begin();
         let name = template
             .as_ref()
@@ -241,7 +238,7 @@ pub fn new_template(
     let v1::NewTemplate { name, user, spec } = named;
     let user = guest::user(user)?;
     let spec = spec::with_changes(state, present, spec.unwrap_or_default())?;
-    Ok(NewTemplate { name, user, spec: state.with_storable_cpu_level(spec), source: None, automatic: false })
+    Ok(NewTemplate { name, user, spec, source: None, automatic: false })
 }
 
 /// The result of importing a volume or template.

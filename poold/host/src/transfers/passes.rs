@@ -132,7 +132,7 @@ impl Pass {
         if check_start {
             let end = VmCommand::EndImportPass { vm, disks: self.disks(), is_last: true };
             let (ended, _) = found(state.rehearse(end.into(), pool_ms()))?;
-            found(ended.rehearse(VmCommand::StartVm { vm, host: None }.into(), pool_ms()))?;
+            found(ended.rehearse(VmCommand::start(vm, None).into(), pool_ms()))?;
         }
         self.record(from).await?;
         Ok(writers)

@@ -23,7 +23,6 @@ use crate::{
 use pool_state::state::StartCause;
 use pool_state::{
     Command, PoolState,
-    features::Feature,
     limits::STOP_TIMEOUT_S_DEFAULT,
     reconcile::{
         DestroyReason, DevicesDigest, HostAction, ObservedProcess, ObservedScrub, VolumesDigest, start_failed,
@@ -416,9 +415,6 @@ fn relocate_for_network(
 /// Checks that each volume has an available replica. Otherwise its process would wait, fail, and be restarted at one
 /// epoch after another.
 fn check_available(state: &PoolState, volumes: &[VolumeId]) -> Result<(), ActionError> {
-    if !state.has_feature(Feature::ProvedCopies) {
-        return Ok(());
-    }
     let mut volumes = volumes.iter().filter_map(|id| state.volumes.get(id));
     let missing = volumes.find_map(|volume| Some((volume.name.clone(), state.why_unavailable(volume)?)));
     missing.map_or(Ok(()), |(volume, problem)| Err(ActionError::Unavailable { volume, problem }))

@@ -99,10 +99,7 @@ fn pass(
 ) -> Option<Instant> {
     executor.trim_memory_cache(state);
     let (me, now_ms) = (executor.context().host, pool_ms());
-    let mut observed = executor.observe();
-    if !state.has_feature(proto::Feature::ContainerApplications) {
-        observed.iter_mut().flat_map(|it| &mut it.container).for_each(|it| it.used_percent.clear());
-    }
+    let observed = executor.observe();
     let mut actions = reconcile(state, me, now_ms, &observed);
     actions.extend(reconcile_transfer_sessions(state, me, &executor.context().transfer_sessions.keys()));
     actions.extend(reconcile_work(state, me));

@@ -1,10 +1,10 @@
 //! Sends each VM process the options and firewall rules of its NICs, and the names of its neighbours.
 
 use crate::supervisor::{MachineError, ProcessKey, Supervisor};
+use pool_state::PoolState;
 use pool_state::state::{NicSpec, Vm};
-use pool_state::{PoolState, command::FirewallCommand};
 use poold_core::context::NodeContext;
-use proto::{Feature, MacAddress, traffic::format_all, v1};
+use proto::{MacAddress, traffic::format_all, v1};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -61,10 +61,8 @@ async fn follow(
         let mut has_failed = false;
         if previous.is_some_and(|it| !it.network_policies_may_differ(&state)) {
             resolved = Some(state.clone());
-        } else if let Some(vm) = vm.filter(|vm| {
-            state.has_feature(Feature::GuestNetworks)
-                && state.unfiltered_processes.get(&vm.id) != Some(&key.epoch)
-        }) && let Some(machine) = supervisor.machine(key)
+        } else if let Some(vm) = vm
+            && let Some(machine) = supervisor.machine(key)
         {
             let nics = vm
                 .running_spec()
@@ -76,18 +74,8 @@ async fn follow(
             if sent.as_ref() != Some(&policy) {
                 let result = machine.set_network_policy(policy.clone()).await;
                 (has_failed, sent) = (result.is_err(), result.is_ok().then_some(policy));
-                match result {
-                    Err(MachineError::TooOld { .. })
-                        if vm.placement.is_some() && vm.process_epoch() == key.epoch =>
-                    {
-                        context
-                            .report(FirewallCommand::ProcessUnfiltered { vm: vm.id, epoch: key.epoch }.into())
-                            .await;
-                    }
-                    Err(error @ (MachineError::Refused { .. } | MachineError::Failed { .. })) => {
-                        tracing::warn!(%error, "a network policy is not in force")
-                    }
-                    _ => {}
+                if let Err(error @ (MachineError::Refused { .. } | MachineError::Failed { .. })) = result {
+                    tracing::warn!(%error, "a network policy is not in force");
                 }
             }
         }

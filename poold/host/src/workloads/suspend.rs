@@ -17,11 +17,7 @@ impl Executor {
         let attachment = attachments(state, &[volume], self.context.host).pop();
         let attachment = attachment.ok_or(ActionError::NotPlaced { key })?;
         match self.machine(key)?.save_memory(attachment).await {
-            Err(
-                error @ (MachineError::TooOld { .. }
-                | MachineError::Refused { .. }
-                | MachineError::Failed { .. }),
-            ) => {
+            Err(error @ (MachineError::Refused { .. } | MachineError::Failed { .. })) => {
                 let step = MemoryStep::NotSaved { problem: error.to_string() };
                 let report = VmMemoryMoved { vm: id, epoch: vm.epoch, volume, step };
                 Ok(self.context.try_report(Command::Vm(VmCommand::VmMemoryMoved(report))).await?)

@@ -13,8 +13,8 @@ use pool_state::{
 use proto::{
     Epoch, Sequence, SnapshotId, VmSnapshotId, VolumeId,
     v1::{
-        DiskSnapshot, SnapshotDisksRequest, SnapshotDisksResponse, VolumeCloneOf, VolumeOperateRequest,
-        VolumePosition, VolumeScrubRequest, volume_operate_request::Op, volume_operated::Outcome,
+        DiskSnapshot, SnapshotDisksRequest, VolumeCloneOf, VolumeOperateRequest, VolumePosition,
+        VolumeScrubRequest, volume_operate_request::Op, volume_operated::Outcome,
     },
 };
 use tonic::{Code, Status};
@@ -158,11 +158,7 @@ impl Executor {
             disks: snapshot.disks.iter().filter_map(disk).collect(),
             freeze: snapshot.guest == GuestFiles::ToFreeze,
         };
-        let none = |problem: String| SnapshotDisksResponse { refused: problem, ..Default::default() };
-        let answer = match self.machine(key)?.snapshot_disks(request, is_windows).await {
-            Err(error @ MachineError::TooOld { .. }) => none(error.to_string()),
-            answer => answer?,
-        };
+        let answer = self.machine(key)?.snapshot_disks(request, is_windows).await?;
         let taken = |disk: DiskSnapshot| {
             let at = disk.at?;
             let at = Position { epoch: Epoch(at.epoch), sequence: Sequence(at.sequence) };

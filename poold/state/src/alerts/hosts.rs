@@ -2,27 +2,21 @@
 //! delayed warning.
 
 use super::Condition;
+use crate::state::EventCause;
 use crate::{
-    features::Feature,
     plural::listed,
     state::{AlertKind, HaPolicy, Host, HostMaintenance, Impairment, PoolState},
 };
 use std::collections::BTreeMap;
 use std::collections::BTreeSet;
 
-/// Returns the alert condition for a host that was declared down. `now_ms` is Unix time.
-pub(super) fn of_lost_host(state: &PoolState, host: &Host, now_ms: u64) -> Option<Condition> {
+/// Returns the alert condition for a host that was declared down.
+pub(super) fn of_lost_host(state: &PoolState, host: &Host) -> Condition {
     let name = &host.name;
     let condition = |kind, message: String| Condition::new(kind, host.id, format!("host {name}"), message);
     if host.duty == HostMaintenance::Maintenance {
         let message = format!("host {name} is off for maintenance");
-        if state.has_feature(Feature::AccurateStatus) {
-            return Some(condition(AlertKind::HostMaintenance, message));
-        }
-        // Older hosts can't decode the `HostMaintenance` alert. Raise `HostLost` instead, but only after the delay
-        // configured for `HostMaintenance`.
-        let due_ms = host.lost_ms?.saturating_add(AlertKind::HostMaintenance.rule().after_s * 1000);
-        return (now_ms >= due_ms).then(|| condition(AlertKind::HostLost, message));
+        return condition(AlertKind::HostMaintenance, message);
     }
     let mut message = format!("host {name} is down");
     let restarted = restarted_vms(state, host);
@@ -43,13 +37,15 @@ pub(super) fn of_lost_host(state: &PoolState, host: &Host, now_ms: u64) -> Optio
             message = format!("{message}; {label}: {}", listed(&names));
         }
     }
-    Some(condition(AlertKind::HostLost, message))
+    condition(AlertKind::HostLost, message)
 }
 
 /// Returns the names of the VMs that failed with a host and now have another one, as far as the events still show.
 fn restarted_vms<'a>(state: &'a PoolState, host: &Host) -> Vec<&'a str> {
-    let cause = state.host_down_text(&host.name);
-    let failures = state.events.iter().filter(|it| Some(it.time_ms) == host.lost_ms && it.message == cause);
+    let failures = state
+        .events
+        .iter()
+        .filter(|it| Some(it.time_ms) == host.lost_ms && state.cause_of(it) == Some(EventCause::HostDown));
     let names: BTreeSet<&str> = failures.filter_map(|event| event.object.strip_prefix("vm ")).collect();
     let elsewhere = state.vms.values().filter(|vm| vm.placement.is_some_and(|now| now != host.id));
     elsewhere.map(|vm| vm.name.as_str()).filter(|name| names.contains(name)).collect()
@@ -115,15 +111,6 @@ mod tests {
         assert!(pool.state.events.iter().any(|event| event.message == "is off for maintenance"));
         pool.accept(HostCommand::RestoreHost { host: pool.hosts()[1] }.into());
         assert_eq!(about_h2(&pool, pool.now_ms)[0].kind, AlertKind::HostLost);
-    }
-
-    #[test]
-    fn beside_older_hosts_the_older_alert_is_delayed() {
-        let mut pool = Pool::at_level(3, 5);
-        switch_h2_off(&mut pool);
-        assert_eq!(about_h2(&pool, pool.now_ms), []);
-        let later_ms = pool.now_ms + AlertKind::HostMaintenance.rule().after_s * 1000;
-        assert_eq!(about_h2(&pool, later_ms)[0].kind, AlertKind::HostLost);
     }
 
     #[test]

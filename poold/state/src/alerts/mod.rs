@@ -127,14 +127,12 @@ pub fn conditions(state: &PoolState, view: &AlertView) -> Vec<Condition> {
     found.extend(damage::conditions(state, view));
     found.extend(backups::conditions(state, view.now_ms));
     found.extend(channels::conditions(state));
-    found.retain(|it| it.kind.level().is_none_or(|level| level <= state.settings.feature_level));
     cap_per_kind(found)
 }
 
 fn of_hosts(state: &PoolState, view: &AlertView) -> Vec<Condition> {
     let lost = state.members().filter(|host| host.state == HostState::Lost);
-    let mut found: Vec<Condition> =
-        lost.filter_map(|host| hosts::of_lost_host(state, host, view.now_ms)).collect();
+    let mut found: Vec<Condition> = lost.map(|host| hosts::of_lost_host(state, host)).collect();
     found.extend(hosts::of_impairments(state));
     found.extend(hosts::of_links(state));
     found.extend(state.members().filter_map(|host| hosts::of_unmanaged(state, host)));

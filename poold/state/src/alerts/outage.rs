@@ -2,7 +2,7 @@
 
 use crate::command::{AlertCommand, Command};
 use crate::plural::listed;
-use crate::state::{Alert, AlertKind, Desired, EventKind, PoolState, StartCause, Vm};
+use crate::state::{Alert, AlertKind, Desired, EventCause, EventKind, PoolState, StartCause, Vm};
 use std::collections::BTreeMap;
 use std::ops::Range;
 
@@ -19,7 +19,7 @@ pub fn notice(state: &PoolState, outage: &Range<u64>, now_ms: u64) -> Option<Com
     for (effect, vm) in state.vms.values().filter_map(|vm| Some((effect(state, vm, outage)?, vm))) {
         guests.entry(effect).or_default().push(&vm.name);
     }
-    if guests.is_empty() || later.any(|event| event.message.starts_with("alert outage:")) {
+    if guests.is_empty() || later.any(|event| state.cause_of(event) == Some(EventCause::Outage)) {
         return None;
     }
     let effects: Vec<String> =

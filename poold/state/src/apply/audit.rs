@@ -1,8 +1,8 @@
 //! The audit log: maps each command to an action name and an object.
 
+use crate::replay::OldRule;
 use crate::{
     command::Command,
-    features::Feature,
     scope::USER_PREFIX,
     state::request::client_id,
     state::{AuditRecord, PoolState},
@@ -22,8 +22,7 @@ pub(super) fn is_user_request(entry: &crate::Entry) -> bool {
 pub(super) fn record(before: &PoolState, index: u64, entry: &crate::Entry) -> Option<AuditRecord> {
     // Also audit changes to user accounts that a host proposes. They come only from root on that host, e.g. to create
     // an administrator.
-    let is_of_root =
-        matches!(entry.command, Command::User(_)) && before.has_feature(Feature::CertificateEnds);
+    let is_of_root = matches!(entry.command, Command::User(_)) && !before.replays(OldRule::UnauditedRoot);
     if !is_user_request(entry) && !is_of_root {
         return None;
     }

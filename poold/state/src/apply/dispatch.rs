@@ -1,15 +1,11 @@
-//! Routes each family of commands to the module that defines its handlers, required features and audit actions.
+//! Routes each family of commands to the module that defines its handlers and audit actions.
 
 use super::{
     Applied, Change, admin, audit::Action, backup, container, host, metadata, migration, network, placement,
     template, vm, volume,
 };
 use crate::{
-    command::{
-        AlertCommand, Command, ImageCommand, MetadataCommand, MigrationCommand, NotificationCommand,
-        PoolCommand, TemplateCommand,
-    },
-    features::Feature,
+    command::{AlertCommand, Command, PoolCommand},
     rejection::Rejection,
     state::PoolState,
 };
@@ -43,49 +39,6 @@ impl Change<'_> {
             Command::Container(command) => self.dispatch_container(command),
             Command::Backup(command) => self.dispatch_backup(command),
             Command::Metadata(command) => self.dispatch_metadata(command),
-        }
-    }
-}
-
-impl Command {
-    /// Returns the feature that the pool must have enabled before it accepts this command. A test checks that every
-    /// command that an older release doesn't know has such a feature.
-    #[must_use]
-    pub fn feature(&self) -> Feature {
-        match self {
-            Self::Pool(command) => admin::commands::pool_feature(command),
-            Self::User(command) => admin::commands::user_feature(command),
-            Self::Govern(command) => admin::commands::governance_feature(command),
-            Self::Notification(NotificationCommand::EndPartialDelivery { .. }) => Feature::PartialDeliveries,
-            Self::Notification(_) => Feature::Notifications,
-            Self::Alert(_) => Feature::Alerts,
-            Self::Container(_) => Feature::Containers,
-            Self::Backup(command) => backup::commands::backup_feature(command),
-            Self::Metadata(MetadataCommand::CreateWith { creation, .. }) => {
-                std::cmp::max_by_key(Self::from(&**creation).feature(), Feature::Labels, |it| it.level())
-            }
-            Self::Metadata(MetadataCommand::UpdateSet { .. }) => Feature::SafePruning,
-            Self::Metadata(_) => Feature::Labels,
-            Self::Host(command) => host::commands::host_feature(command),
-            Self::Disk(_) => Feature::Disks,
-            Self::Template(TemplateCommand::AddRegistry { .. } | TemplateCommand::DeleteRegistry { .. }) => {
-                Feature::Containers
-            }
-            Self::Template(_) => Feature::Templates,
-            Self::Image(ImageCommand::CreateFirmwareImage { .. }) => Feature::Q35,
-            Self::Image(_) => Feature::Base,
-            Self::Volume(command) => volume::commands::volume_feature(command),
-            Self::Unclaimed(command) => volume::commands::lost_found_feature(command),
-            Self::Vm(command) => vm::commands::vm_feature(command),
-            Self::Migration(
-                MigrationCommand::MigrationArm { .. }
-                | MigrationCommand::MigrationHandedOver { .. }
-                | MigrationCommand::MigrationWithdraw { .. },
-            ) => Feature::Handover,
-            Self::Migration(_) => Feature::Base,
-            Self::Group(command) => placement::commands::group_feature(command),
-            Self::Cluster(_) => Feature::Base,
-            Self::Network(command) => network::commands::network_feature(command),
         }
     }
 }

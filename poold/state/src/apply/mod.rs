@@ -5,7 +5,7 @@
 //! applied to a clone of the state (cheap: see [`Table`](crate::state::Table)), which replaces the state only if the
 //! entry is accepted, so a rejection never leaves a partial change.
 //!
-//! Each subject has a directory, whose `commands` module lists its handlers, features and audit actions: `vm`,
+//! Each subject has a directory, whose `commands` module lists its handlers and audit actions: `vm`,
 //! `placement`, `migration`, `volume`, `host`, `network`, `template`, `container`, `backup` and `admin`. The following
 //! modules serve all subjects:
 //!
@@ -45,11 +45,12 @@ pub use placement::search::{PlacementPurpose, Rank};
 
 use crate::{
     entry::{Entry, Seed},
+    features::Feature,
     limits::TEXT_BYTES_MAX,
     outcome::Outcome,
     rejection::{ObjectKind, Rejection, check_length, check_range},
     state::request::client_id,
-    state::{Answer, Event, EventKind, Host, Migration, PoolState, Table, Vm, Volume},
+    state::{Answer, Event, EventCause, EventKind, Host, Migration, PoolState, Table, Vm, Volume},
 };
 use std::fmt::Display;
 use types::{HostId, MigrationId, VmId, VolumeId, limits::is_valid_name};
@@ -167,9 +168,17 @@ impl Change<'_> {
             object,
             message,
             labels: Default::default(),
+            cause: None,
         };
         self.ordinal += 1;
         self.state.events.push(event);
+    }
+
+    /// Gives the event that was just recorded a cause.
+    fn note_cause(&mut self, cause: EventCause) {
+        if self.state.has_feature(Feature::EventCauses) {
+            self.state.events.set_last_cause(cause);
+        }
     }
 
     fn vm_event(&mut self, kind: EventKind, vm: VmId, message: String) {

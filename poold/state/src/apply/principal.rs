@@ -1,16 +1,16 @@
 //! Determines the principal (user or host) to whom the effects of a Raft log entry are attributed.
 
+use crate::replay::OldRule;
 use crate::{
     command::{BackupCommand, Command, TemplateCommand, VmCommand},
     entry::Entry,
-    features::Feature,
     state::{PoolState, Task},
 };
 
 /// Returns the principal on whose behalf an entry acts: its proposer or, for a task step proposed by the leader, the
 /// user who started the task.
 pub(super) fn acting(state: &PoolState, entry: &Entry) -> String {
-    let task = continued_task(state, &entry.command).filter(|_| state.has_feature(Feature::AccurateStatus));
+    let task = continued_task(state, &entry.command).filter(|_| !state.replays(OldRule::HostsAsPrincipals));
     task.map_or(&entry.principal, |task| &task.principal).clone()
 }
 

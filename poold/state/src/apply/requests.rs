@@ -6,11 +6,11 @@
 //! the reason's wording may differ between versions and would make their states diverge.
 
 use super::Applied;
+use crate::replay::OldRule;
 use crate::{
     GovernRejection,
     command::{Command, Govern, HostCommand, PoolCommand},
     entry::Entry,
-    features::Feature,
     outcome::Outcome,
     rejection::{Rejection, VmRejection},
     state::PoolState,
@@ -31,7 +31,10 @@ pub(super) fn is_rejection_recorded(state: &PoolState, entry: &Entry, refusal: &
             | Command::Govern(Govern::ReplaceHostKey { .. })
     );
     let comes_again = matches!(refusal, Rejection::Vm(VmRejection::SettingsChanged { .. }));
-    state.has_feature(Feature::Refusals) && super::audit::is_user_request(entry) && !joins && !comes_again
+    !state.replays(OldRule::ForgottenRefusals)
+        && super::audit::is_user_request(entry)
+        && !joins
+        && !comes_again
 }
 
 impl PoolState {

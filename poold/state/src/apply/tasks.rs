@@ -2,8 +2,8 @@
 //! through its `task` field or its migration `intent`, so code that clears either must also end the task.
 
 use super::{Applied, Change, truncate_text};
+use crate::replay::OldRule;
 use crate::{
-    features::Feature,
     limits::TASKS_MAX,
     outcome::Outcome,
     rejection::Rejection,
@@ -192,15 +192,12 @@ impl Change<'_> {
             return Err(Rejection::TaskNotExpired { task: id });
         }
         let (kind, vm) = (task.kind, task.vm);
-        let obstacle =
-            self.state.has_feature(Feature::DamageReports).then(|| self.state.obstacle_of_task(task));
-        let obstacle = obstacle.flatten().map(|text| format!(" ({text})")).unwrap_or_default();
+        let obstacle = self.state.obstacle_of_task(task);
+        let obstacle = obstacle.map(|text| format!(" ({text})")).unwrap_or_default();
         let with_obstacle = |problem: &str| truncate_text(&format!("{problem}{obstacle}"));
         let late = |problem: &str| TaskState::Failed { problem: with_obstacle(problem) };
-        let timed_out = self.state.wording("it was not over in time", "timed out");
-        let retrying = self
-            .state
-            .wording("it was not over in time; the pool goes on trying", "timed out; the pool keeps trying");
+        let timed_out = "timed out";
+        let retrying = "timed out; the pool keeps trying";
         match kind {
             TaskKind::ContainerUpdate if self.state.provisionings.contains(&id) => {
                 self.abort_provisioning(id, late("timed out; the container is unchanged"))?;
@@ -208,13 +205,7 @@ impl Change<'_> {
             TaskKind::TemplateCreate | TaskKind::TemplateCopy | TaskKind::VmCreate
                 if self.state.provisionings.contains(&id) =>
             {
-                self.abort_provisioning(
-                    id,
-                    late(self.state.wording(
-                        "its disks were not made in time",
-                        "its disks were not provisioned in time",
-                    )),
-                )?;
+                self.abort_provisioning(id, late("its disks were not provisioned in time"))?;
             }
             TaskKind::VmStart
             | TaskKind::VmStop
@@ -231,10 +222,7 @@ impl Change<'_> {
                 if let Some(vm) = vm {
                     self.abort_suspend(
                         vm,
-                        late(self.state.wording(
-                            "its memory was not written in time; the guest goes on",
-                            "its memory was not saved in time; the guest keeps running",
-                        )),
+                        late("its memory was not saved in time; the guest keeps running"),
                     )?;
                 }
             }
@@ -254,13 +242,7 @@ impl Change<'_> {
             }
             TaskKind::VmSnapshot { snapshot } | TaskKind::VmRevert { before: snapshot } => {
                 if self.state.vm_snapshots.get(&snapshot).is_some_and(|snapshot| !snapshot.is_ready()) {
-                    self.abort_vm_snapshot(
-                        snapshot,
-                        late(self.state.wording(
-                            "its disks were not kept in time",
-                            "its disks were not snapshotted in time",
-                        )),
-                    )?;
+                    self.abort_vm_snapshot(snapshot, late("its disks were not snapshotted in time"))?;
                 } else {
                     self.end_task(id, late(retrying));
                 }
@@ -275,10 +257,7 @@ impl Change<'_> {
                 self.end_service_task(volume, |_| late(retrying))?;
             }
             TaskKind::HostDrain { host } => {
-                let end = late(self.state.wording(
-                    "not all VMs could be moved in time; the host stays cordoned",
-                    "not all VMs could be migrated in time; the host stays cordoned",
-                ));
+                let end = late("not all VMs could be migrated in time; the host stays cordoned");
                 self.abort_drain(host, HostMaintenance::Cordoned, end)?;
             }
             TaskKind::HostRemove { host, .. } => {
@@ -290,20 +269,11 @@ impl Change<'_> {
                 self.abort_disk_removal(disk, end)?;
             }
             TaskKind::HostRestore { .. } | TaskKind::PoolBalance => {
-                self.end_task(
-                    id,
-                    late(self.state.wording(
-                        "not all VMs could be moved in time",
-                        "not all VMs could be migrated in time",
-                    )),
-                );
+                self.end_task(id, late("not all VMs could be migrated in time"));
             }
             TaskKind::VmMigrate { migration } => {
                 let phase = self.state.migration(migration)?.phase;
-                let reason = self.state.wording(
-                    format!("not over in time, in phase {phase}"),
-                    format!("timed out in phase {phase}"),
-                );
+                let reason = format!("timed out in phase {phase}");
                 self.abandon_migration(migration, MigrationOutcome::Failed, reason)?;
             }
         }
@@ -327,7 +297,7 @@ impl Change<'_> {
 
     /// Adds a note to a task's result, and to the events of its object.
     pub(super) fn note_in_task(&mut self, id: TaskId, note: &str) {
-        if self.state.has_feature(Feature::CompleteRestores)
+        if !self.state.replays(OldRule::PartialRestores)
             && let Some(task) = self.state.tasks.get_mut(&id)
         {
             let (object, note) = (task.object.clone(), super::truncate_text(note));

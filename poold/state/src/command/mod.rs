@@ -27,6 +27,7 @@ mod private_networks;
 mod templates;
 mod unclaimed;
 mod users;
+mod vm_options;
 mod vms;
 mod volumes;
 

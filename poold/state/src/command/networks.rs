@@ -48,24 +48,7 @@ pub enum NetworkCommand {
     Firewall(Box<FirewallCommand>),
 }
 
-impl NetworkCommand {
-    /// Returns whether the command uses a field that was introduced with
-    /// [`Feature::NatIsolation`](crate::features::Feature::NatIsolation).
-    #[must_use]
-    pub fn needs_nat_isolation(&self) -> bool {
-        match self {
-            Self::CreateNetwork(create) => create.addressing.as_ref().is_some_and(|it| it.open.is_some()),
-            Self::SetNetwork(set) => set.open.is_some(),
-            Self::HostNetwork { network, .. } => !network.mtus.is_empty(),
-            Self::DeleteNetwork { .. }
-            | Self::CreatePrivate { .. }
-            | Self::SetPrivate { .. }
-            | Self::Private(_)
-            | Self::Firewall(_)
-            | Self::AddressInUse { .. } => false,
-        }
-    }
-}
+impl NetworkCommand {}
 
 /// Content of [`NetworkCommand::SetNetwork`]. A field that is `None` is left unchanged.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -155,12 +138,4 @@ pub struct CreateNetwork {
     pub ipv6: Ipv6Mode,
 }
 
-impl CreateNetwork {
-    /// Returns whether the command uses fields that hosts of release 0.1 can't read.
-    #[must_use]
-    pub fn uses_newer_fields(&self) -> bool {
-        let has_ranges =
-            |addressing: &NetworkAddressing| addressing.range.is_some() || !addressing.excluded.is_empty();
-        self.ipv6 != Ipv6Mode::default() || self.addressing.as_ref().is_some_and(has_ranges)
-    }
-}
+impl CreateNetwork {}

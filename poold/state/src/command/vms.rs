@@ -34,12 +34,24 @@ pub enum VmCommand {
         vm: VmId,
         /// The host to start the VM on; `None` lets the pool choose.
         host: Option<HostId>,
+        /// Whether the VM starts after its predecessors in its start order group.
+        #[serde(default, skip_serializing_if = "is_default")]
+        in_order: bool,
+        /// Whether this one boot of a q35 VM waits for a viewer of its screen.
+        #[serde(default, skip_serializing_if = "is_default")]
+        for_viewer: bool,
     },
     /// Stops a VM and aborts its migration if that has not committed. Returns `Outcome::Task`.
     StopVm {
         vm: VmId,
         /// Whether the guest is shut down cleanly or by force.
         mode: StopMode,
+        /// Timeout of a clean shutdown in seconds; ignored if it is less than the VM's own setting.
+        #[serde(default, skip_serializing_if = "is_default")]
+        within_s: Option<u32>,
+        /// Whether the VM stops after its successors in its start order group.
+        #[serde(default, skip_serializing_if = "is_default")]
+        in_order: bool,
     },
     /// Stops a VM and starts it again on the same host. Returns `Outcome::Task`.
     RebootVm {
@@ -88,12 +100,8 @@ pub enum VmCommand {
         /// The host on which the VM is restarted.
         host: HostId,
     },
-    /// Shuts a VM down cleanly like `StopVm`, but with a longer shutdown timeout. Returns `Outcome::Task`.
-    StopVmWithin {
-        vm: VmId,
-        /// Shutdown timeout in seconds; ignored if it is less than the VM's own setting.
-        seconds: u32,
-    },
+    /// `StopVm` with `within_s`, up to level 7.
+    StopVmWithin { vm: VmId, seconds: u32 },
     /// Reports which of a VM's disks have run out of storage space.
     VmShortOfSpace {
         vm: VmId,
@@ -115,6 +123,11 @@ pub enum VmCommand {
         name: String,
         /// Whether to freeze the guest's file systems for the snapshot, if the VM's settings allow it.
         freeze: bool,
+        /// Whether the snapshot includes the memory of the running VM.
+        #[serde(default, skip_serializing_if = "is_default")]
+        memory: bool,
+        #[serde(default, skip_serializing_if = "is_default")]
+        description: String,
     },
     /// Performs the next step of a VM snapshot. Proposed by the leader. Returns `Outcome::Task`.
     StepVmSnapshot { task: TaskId },
@@ -144,12 +157,10 @@ pub enum VmCommand {
         /// The epoch of the VM's placement.
         epoch: Epoch,
     },
-    /// Starts a VM on a host of the pool's choice, after its predecessors in its start order group. Returns
-    /// `Outcome::Task`.
+    /// `StartVm` with `in_order`, up to level 7.
     #[serde(rename = "StartVmInTurn")]
     StartVmInOrder { vm: VmId },
-    /// Shuts a VM down cleanly, once the VMs that follow it in its start-order group have stopped. Returns
-    /// `Outcome::Task`.
+    /// `StopVm` with `in_order`, up to level 7.
     #[serde(rename = "StopVmInTurn")]
     StopVmInOrder { vm: VmId },
     /// Reports that a VM's guest agent is responding.
@@ -161,13 +172,8 @@ pub enum VmCommand {
     },
     /// Suspends a running VM by saving its memory to a volume; the VM then has no host. Returns `Outcome::Task`.
     SuspendVm { vm: VmId },
-    /// Requests a snapshot of a running VM including its memory. Returns `Outcome::Task`; the snapshot has the same
-    /// numeric ID as the task.
-    SnapshotVmWithMemory {
-        vm: VmId,
-        /// Name of the snapshot.
-        name: String,
-    },
+    /// `SnapshotVm` with `memory`, up to level 7.
+    SnapshotVmWithMemory { vm: VmId, name: String },
     /// Starts a suspended VM. Returns `Outcome::Task`.
     WakeVm {
         vm: VmId,
@@ -262,7 +268,7 @@ pub enum VmCommand {
     /// Removes the password from a VM's cloud-init settings after the guest agent has changed it, so that clones don't
     /// restore it. Returns `Outcome::Vm`.
     ForgetVmPassword { vm: VmId },
-    /// Starts a q35 VM like `StartVm`, and lets this one boot wait for a viewer of its screen.
+    /// `StartVm` with `for_viewer`, up to level 7.
     StartVmForViewer { vm: VmId, host: Option<HostId> },
     /// Inserts and ejects the CDs of a running VM, if that was not possible when its settings changed.
     ChangeVmMedia { vm: VmId, epoch: Epoch },
@@ -284,7 +290,7 @@ pub enum VmCommand {
     RecordImport { vm: VmId, disks: Vec<ImportedDisk>, import: Box<VmImport> },
     /// Ends the sessions of a complete pass, and with `is_last` the import. Returns `Outcome::Vm`.
     EndImportPass { vm: VmId, disks: Vec<ImportedDisk>, is_last: bool },
-    /// Like `SnapshotVm` or `SnapshotVmWithMemory`, with a description.
+    /// `SnapshotVm` with `description`, up to level 7.
     SnapshotVmWithDescription { vm: VmId, name: String, freeze: bool, memory: bool, description: String },
 }
 

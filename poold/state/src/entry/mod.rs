@@ -20,8 +20,8 @@ mod tests;
 
 use crate::{
     command::Command,
+    form::named,
     limits::{PRINCIPAL_BYTES_MAX, REQUEST_ID_BYTES_MAX},
-    named,
     state::request::client_id,
 };
 use serde::{
@@ -40,10 +40,10 @@ const NAMED: u8 = 2;
 /// The encoding of a log entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum EntryForm {
-    /// The positional encoding, which hosts at feature level 4 read and write.
-    #[default]
+    /// The positional encoding, which only stored logs of feature level 4 have.
     Positions,
     /// The encoding that identifies fields and variants by name, used from feature level 5 on.
+    #[default]
     Names,
 }
 
@@ -236,13 +236,14 @@ impl Entry {
         self.command.hash_in(self.form).unwrap_or_else(|| self.command.hash())
     }
 
-    /// Returns whether `hash`, from an earlier request, is the hash of this entry's command. Both entry encodings are
-    /// tried, because the pool's feature level may have risen between the two requests.
+    /// Returns whether `hash`, from an earlier request, is the hash of this entry's command. The forms of older
+    /// levels are tried too, because the pool's feature level may have risen between the two requests.
     #[must_use]
     pub fn repeats(&self, hash: &[u8; 32]) -> bool {
         let forms =
             [self.form, if self.form == EntryForm::Names { EntryForm::Positions } else { EntryForm::Names }];
         forms.into_iter().any(|form| self.command.hash_in(form).is_some_and(|own| own == *hash))
+            || self.command.at_level_7().is_some_and(|old| old.hash() == *hash)
     }
 }
 

@@ -8,7 +8,7 @@ use super::{
     named_bytes,
     positions::{ContainerFormat, Format, PositionalReader, PositionalValue, Registry, variant_of},
 };
-use crate::{command::Command, named};
+use crate::{command::Command, form::named};
 use rmpv::Value;
 use serde::{
     Deserialize, Serialize, Serializer,

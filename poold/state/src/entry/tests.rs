@@ -9,7 +9,6 @@ use crate::{
         MigrationCommand, NetworkCommand, PoolCommand, TemplateCommand, UnclaimedCommand, UserCommand,
         VmCommand, VolumeCommand,
     },
-    features::OLDEST,
     fixture::Pool,
     rejection::{Field, ObjectKind},
     state::{HostState, MigrationPhase},
@@ -22,6 +21,7 @@ use types::{CpuProfile, VmId};
 const LEVEL_4: &str = include_str!("../form/promised/level-4.written");
 const LEVEL_5: &str = include_str!("../form/promised/level-5.written");
 const LEVEL_6: &str = include_str!("../form/promised/level-6.written");
+const LEVEL_7: &str = include_str!("../form/promised/level-7.written");
 
 /// Parses each fixture line that starts with `kind` into a name, bytes, and the expected hash or reason code.
 fn written(
@@ -57,10 +57,11 @@ fn entries_of_level_4_are_read_and_written_as_hosts_of_that_level_do() {
 }
 
 #[test]
-fn entries_of_levels_5_and_6_are_read_and_written_as_hosts_of_those_levels_do() {
+fn entries_of_levels_5_to_7_are_read_and_written_as_hosts_of_those_levels_do() {
     assert!(written(LEVEL_5, "entry").count() > written(LEVEL_4, "entry").count());
     assert!(written(LEVEL_6, "entry").count() > written(LEVEL_5, "entry").count());
-    for (name, bytes, hash) in written(LEVEL_5, "entry").chain(written(LEVEL_6, "entry")) {
+    for (name, bytes, hash) in [LEVEL_5, LEVEL_6, LEVEL_7].into_iter().flat_map(|file| written(file, "entry"))
+    {
         let entry = Entry::decode(&bytes).unwrap_or_else(|error| panic!("{name}: {error}"));
         assert_eq!(hex(&entry.encode().unwrap()), hex(&bytes), "{name}");
         assert_eq!(hex(&entry.command_hash()), hash, "{name}: it is part of the state");
@@ -70,7 +71,7 @@ fn entries_of_levels_5_and_6_are_read_and_written_as_hosts_of_those_levels_do() 
 #[test]
 fn refusals_are_sent_as_released_hosts_read_them() {
     for (name, bytes, reason) in
-        [LEVEL_4, LEVEL_5, LEVEL_6].into_iter().flat_map(|file| written(file, "refusal"))
+        [LEVEL_4, LEVEL_5, LEVEL_6, LEVEL_7].into_iter().flat_map(|file| written(file, "refusal"))
     {
         let refusal: Rejection =
             postcard::from_bytes(&bytes).unwrap_or_else(|error| panic!("{name}: {error}"));
@@ -203,37 +204,21 @@ fn all_commands() -> impl Iterator<Item = Command> {
         .chain(samples::<crate::command::NotificationCommand>())
 }
 
-/// Clears the fields that level 7 has added to released commands, and checks that they need that level.
-fn without_fields_of_level_7(mut command: Command) -> Command {
-    use crate::command::BackupCommand::{CreatePlan, Restored, SetPlan, TakeOverTarget};
-    let before = command.clone();
-    match &mut command {
-        Command::Backup(TakeOverTarget { claim, .. }) => *claim = None,
-        Command::Backup(Restored { details, .. }) => **details = Default::default(),
-        Command::Backup(CreatePlan { settings, .. } | SetPlan { settings, .. }) => settings.copy = None,
-        _ => return command,
-    }
-    assert!(before == command || before.feature().level() == 7, "{before:?}");
-    command
-}
-
 #[test]
-fn a_command_that_a_released_level_lacks_needs_a_later_level() {
-    for (released, file) in [(5, LEVEL_5), (6, LEVEL_6)] {
-        let known: BTreeSet<&str> = written(file, "entry").map(|(name, ..)| name).collect();
-        for command in all_commands().map(without_fields_of_level_7) {
-            let (name, level) = (name(&command), command.feature().level());
-            assert_eq!(
-                level <= released,
-                known.contains(name.as_str()),
-                "{name}: name its feature in `Command::feature`"
-            );
-        }
+fn a_command_that_the_previous_release_would_write_differently_needs_a_feature() {
+    let known: BTreeSet<&str> = written(LEVEL_7, "entry").map(|(.., hash)| hash).collect();
+    for command in all_commands() {
+        let is_known = known.contains(hex(&command.hash()).as_str());
+        assert_eq!(
+            command.feature().is_none(),
+            is_known,
+            "{command:?}: name its feature in `Command::feature`"
+        );
     }
 }
 
 #[test]
-fn a_command_that_came_later_says_its_level_and_is_never_written_by_position() {
+fn a_command_that_came_later_is_never_written_by_position() {
     let known: BTreeSet<&str> = written(LEVEL_4, "entry").map(|(name, ..)| name).collect();
     let mut seen = BTreeSet::new();
     for mut command in all_commands() {
@@ -252,11 +237,6 @@ fn a_command_that_came_later_says_its_level_and_is_never_written_by_position() {
         let is_old = known.contains(name.as_str());
         let entry = Entry { form: EntryForm::Positions, ..Pool::new(1).entry(command.clone()) };
         assert_eq!(entry.encode().is_ok(), is_old, "{name}");
-        assert_eq!(
-            command.feature().level() == OLDEST,
-            is_old,
-            "{name}: name its feature in `Command::feature`"
-        );
         seen.insert(name);
     }
     assert!(known.iter().all(|name| seen.contains(*name)), "a command is gone that logs may have");

@@ -19,12 +19,12 @@
 //! The same rules apply to log entries from level 5 on (see [`entry`](crate::entry)). `form/tests.rs` checks the
 //! released formats, byte for byte and by field name, against the files in `form/promised/`.
 
+pub(crate) mod named;
 #[cfg(test)]
 mod shapes;
 #[cfg(test)]
 mod tests;
 
-use crate::named;
 use serde::{Serialize, de::DeserializeOwned};
 
 /// Magic bytes at the start of every serialised pool state.

@@ -13,7 +13,7 @@ use crate::{
         ServiceEnd, StopReason, TemplateCommand, TransferEnd, UnclaimedCommand, UpdateStep, Updates,
         UserCommand, VmCommand, VolumeCommand,
     },
-    named,
+    form::named,
     outcome::Outcome,
     spec::NetworkConfig,
     state::{

@@ -7,7 +7,7 @@ use super::*;
 use crate::{
     Command, Entry, PoolState,
     command::{ClusterCommand, Govern, HostCommand, PoolCommand, UserCommand, VmCommand, VolumeCommand},
-    features::{Feature, NEWEST, OLDEST},
+    features::NEWEST,
     fixture::Pool,
     state::{FIRST_HOST, HaPolicy, Role, StopMode},
 };
@@ -18,8 +18,11 @@ use types::HostId;
 
 const WRITER: &str = "0.1.0";
 
+/// The feature level of the first release.
+const FIRST: u32 = 4;
+
 /// The newest feature level of a tagged release. Higher levels may still change.
-const RELEASED: u32 = 6;
+const RELEASED: u32 = 7;
 
 /// Reads a file from `promised/`. If it is missing, writes `now` to the temporary directory for a developer to add, and
 /// panics.
@@ -37,7 +40,7 @@ fn sample(level: u32) -> PoolState {
     let mut pool = Pool::at_level(3, level);
     pool.running_vm("web", FIRST_HOST, HaPolicy::Restart);
     let vm = pool.running_vm("batch", FIRST_HOST, HaPolicy::None);
-    pool.accept(Command::Vm(VmCommand::StopVm { vm, mode: StopMode::Clean }));
+    pool.accept(Command::Vm(VmCommand::stop(vm, StopMode::Clean)));
     pool.accept(Command::Host(HostCommand::CordonHost { host: FIRST_HOST }));
     let ttl_ms = 1_000;
     pool.accept(Command::Pool(PoolCommand::CreateToken { secret_hash: [5; 32], ttl_ms }));
@@ -69,7 +72,7 @@ fn sample(level: u32) -> PoolState {
 
 #[test]
 fn every_level_is_read_and_written_as_was_promised() {
-    for level in OLDEST..=RELEASED {
+    for level in FIRST..=RELEASED {
         let now = write(&sample(level), level, WRITER).unwrap();
         let promised = kept(&format!("level-{level}.state"), &now);
         let state: PoolState = read(&promised, NEWEST).unwrap();
@@ -83,7 +86,7 @@ fn every_level_is_read_and_written_as_was_promised() {
 
 #[test]
 fn what_a_pool_has_at_a_level_is_all_in_what_is_written_at_that_level() {
-    for level in OLDEST..=NEWEST {
+    for level in FIRST..=NEWEST {
         let state = sample(level);
         let bytes = write(&state, level, WRITER).unwrap();
         assert!(read::<PoolState>(&bytes, level).unwrap() == state, "level {level}");
@@ -184,7 +187,7 @@ fn no_name_that_was_promised_has_changed() {
     let parse =
         |text: &str| serde_json::from_str::<Promise>(&text.replace("\"StoreId\"", "\"HostId\"")).unwrap();
     let now = parse(&text);
-    for level in OLDEST..=RELEASED {
+    for level in FIRST..=RELEASED {
         let promised = kept(&format!("level-{level}.json"), text.as_bytes());
         let promised = parse(str::from_utf8(&promised).unwrap());
         for (name, format) in &promised.state {
@@ -192,7 +195,7 @@ fn no_name_that_was_promised_has_changed() {
             assert!(kept, "{name} in states was promised otherwise: add a field with a default, change none");
         }
         // Skip the feature levels that encode log entries by position; `entry/tests.rs` covers those.
-        for (name, format) in promised.entry.iter().filter(|_| level >= Feature::NamedEntries.level()) {
+        for (name, format) in promised.entry.iter().filter(|_| level > FIRST) {
             let kept = now.entry.get(name).is_some_and(|now| keeps_names(format, now));
             assert!(
                 kept,

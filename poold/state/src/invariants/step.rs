@@ -1,10 +1,7 @@
 //! Invariants of the transition between two consecutive states.
 
 use super::Violation;
-use crate::{
-    features::Feature,
-    state::{Migration, MigrationPhase, PoolState, Vm, VolumeHandover},
-};
+use crate::state::{Migration, MigrationPhase, PoolState, Vm, VolumeHandover};
 use types::Epoch;
 
 /// Checks the invariants between a state and a later state of the same pool.
@@ -38,7 +35,7 @@ pub fn check_step(before: &PoolState, after: &PoolState) -> Result<(), Violation
             return Err(Violation::IsrChangedWithoutVersion { volume: old.id });
         }
         let waits = new.min_isr() > old.min_isr() && new.isr.len() < new.min_isr();
-        if waits && before.has_feature(Feature::Changes) {
+        if waits {
             return Err(Violation::AddedReplicaStalls { volume: old.id });
         }
     }

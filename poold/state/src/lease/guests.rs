@@ -1,6 +1,6 @@
 //! The leader's timers of [guest leases](crate::state::GuestLease), which follow the rules of host leases.
 
-use crate::{command::HostCommand, features::Feature, state::PoolState};
+use crate::{command::HostCommand, state::PoolState};
 use std::collections::BTreeMap;
 use types::{Epoch, VmId, VolumeId};
 
@@ -38,7 +38,7 @@ impl GuestTimers {
     pub(super) fn renew(&mut self, now_ms: u64, state: &PoolState, renewal: GuestRenewal) -> bool {
         let volume = state.volumes.get(&renewal.volume).filter(|it| it.epoch == renewal.volume_epoch);
         let vm = volume.and_then(|it| state.leasable_vm(it.owner?.vm()?, renewal.process_epoch));
-        let Some(vm) = vm.filter(|_| state.has_feature(Feature::GuestLeases)) else { return false };
+        let Some(vm) = vm else { return false };
         if state.host_of_new_guest_lease(vm.id, renewal.process_epoch).is_some()
             && self.waiting.len() < BATCH_MAX
         {

@@ -5,7 +5,6 @@
 
 use crate::{
     command::{MoveTarget, VolumeCommand},
-    features::Feature,
     state::{PoolState, Store, StoreSpace, Task, TaskKind, TaskState, Volume},
 };
 use std::collections::{BTreeMap, BTreeSet};
@@ -41,7 +40,7 @@ impl Disk {
 
 #[must_use]
 pub fn is_enabled(state: &PoolState) -> bool {
-    state.has_feature(Feature::ReplicaMoves) && !state.balancing.skips_disks
+    !state.balancing.skips_disks
 }
 
 pub(super) fn move_tasks(state: &PoolState) -> impl Iterator<Item = (&Task, VolumeId, [StoreId; 2])> {

@@ -5,7 +5,6 @@ use super::{Draft, is_shutdown_drain};
 use crate::{
     apply::placement::balance,
     command::{Command, MigrationCommand, PoolCommand, TemplateCommand, VmCommand},
-    features::Feature,
     limits::PLANNED_MOVE_RETRY_MS,
     state::{HostMaintenance, MigrationCause, MigrationOutcome, TaskKind, Vm},
 };
@@ -136,7 +135,7 @@ impl Draft {
         // Don't give up while any migration is running: it reserves capacity on two hosts, so its end may unblock the
         // drain.
         let is_busy = self.running_migrations().next().is_some();
-        if is_own || is_busy || !self.state.has_feature(Feature::NamedObstacles) {
+        if is_own || is_busy {
             return;
         }
         let stays = self.state.drain_blockers(host);

@@ -166,7 +166,7 @@ fn late_work_is_ended() {
     let (uncommitted, _) = pool.start_migration(copying, None);
     let moving = pool.running_vm("moving", hosts[0], HaPolicy::Restart);
     let committed = pool.committed(moving, hosts[1]);
-    pool.accept(Command::Vm(VmCommand::StopVm { vm: moving, mode: StopMode::Clean }));
+    pool.accept(Command::Vm(VmCommand::stop(moving, StopMode::Clean)));
     assert_eq!(planned(&pool), []);
     pool.now_ms += pool.state.settings.timing.vm_start_ms;
     let plan = planned(&pool);

@@ -2,14 +2,13 @@
 
 use super::disks::{REST_MS, move_tasks};
 use crate::command::{MoveTarget, VolumeCommand};
-use crate::features::Feature;
 use crate::state::{PoolState, TaskState, Volume};
 use std::collections::BTreeSet;
 use types::StoreId;
 
 /// Returns the moves to begin now. Their cost grows with the number of volumes, so they are not part of each plan.
 pub fn moves(state: &PoolState, now_ms: u64) -> Vec<VolumeCommand> {
-    if !state.has_zones() || !state.has_feature(Feature::ReplicaMoves) || state.settings.ha_braked {
+    if !state.has_zones() || state.settings.ha_braked {
         return Vec::new();
     }
     let (mut busy, mut resting) = (BTreeSet::new(), BTreeSet::new());

@@ -10,8 +10,7 @@ use super::{
 };
 use crate::{
     command::{Command, MigrationCommand},
-    features::Feature,
-    state::{AbortProof, Desired, Migration, MigrationPhase, PoolState, Vm},
+    state::{AbortProof, Desired, Migration, MigrationPhase, Vm},
     workload::Workload,
 };
 use types::{
@@ -85,7 +84,7 @@ impl HostReconciler<'_> {
         let Some(ObservedMigration::Source { phase, error, last_sequences, .. }) =
             process.migration.as_ref().filter(|seen| seen.id() == id)
         else {
-            actions.extend(before_sending(self.state, migration, process));
+            actions.extend(before_sending(migration, process));
             return;
         };
         if let Some(action) = handover::next(migration, process) {
@@ -140,12 +139,7 @@ impl HostReconciler<'_> {
                     // A guest that was handed over resumes before its volumes are active.
                     SourcePhase::Done if !arrived && migration.handover.is_some() => None,
                     SourcePhase::Done => {
-                        let mut record = record.clone();
-                        if let Some(record) = &mut record {
-                            // Leave `memory_proved_fully` unset until all hosts support the field, because older hosts
-                            // can't decode it.
-                            record.memory_proved_fully &= self.state.has_feature(Feature::AccurateStatus);
-                        }
+                        let record = record.clone();
                         Some(report(MigrationCommand::MigrationDone { migration: id, record }))
                     }
                     SourcePhase::Committed | SourcePhase::Unknown => None,
@@ -294,12 +288,12 @@ impl ObservedProcess {
 }
 
 /// Returns the source host's next action for a migration that has not started sending yet.
-fn before_sending(state: &PoolState, migration: &Migration, process: &ObservedProcess) -> Option<HostAction> {
+fn before_sending(migration: &Migration, process: &ObservedProcess) -> Option<HostAction> {
     let id = migration.id;
     match (migration.phase, process.certificate) {
         (MigrationPhase::Intent, Some(fingerprint)) => {
             let is_news = migration.source_fingerprint != Some(fingerprint);
-            is_news.then(|| match process.can_hand_over && state.has_feature(Feature::Handover) {
+            is_news.then(|| match process.can_hand_over {
                 true => report(MigrationCommand::MigrationArm { migration: id, fingerprint }),
                 false => report(MigrationCommand::MigrationSourceReady { migration: id, fingerprint }),
             })

@@ -8,7 +8,6 @@ use super::{
     reports,
 };
 use crate::{
-    features::Feature,
     state::TransferPurpose,
     workload::{DesiredRunState, Workload, WorkloadKind},
 };
@@ -73,21 +72,13 @@ impl HostReconciler<'_> {
         if let WorkloadKind::Vm(vm) = workload.kind
             && workload.is_reported
         {
-            if self.state.has_feature(Feature::GuestTroubles) {
-                actions.extend(reports::short_of_space(vm, process).map(HostAction::from));
-            }
-            if self.state.has_feature(Feature::ReadSeeds) {
-                actions.extend(reports::seed_read(vm, process).map(HostAction::from));
-            }
-            if self.state.has_feature(Feature::VmSnapshots) {
-                actions.extend(reports::stays_frozen(vm, process).map(HostAction::from));
-            }
+            actions.extend(reports::short_of_space(vm, process).map(HostAction::from));
+            actions.extend(reports::seed_read(vm, process).map(HostAction::from));
+            actions.extend(reports::stays_frozen(vm, process).map(HostAction::from));
             if vm.container.may_report(self.now_ms) {
                 actions.extend(reports::container(vm, process).map(HostAction::from));
             }
-            if self.state.has_feature(Feature::StartOrder) {
-                actions.extend(reports::answers(self.state, vm, process).map(HostAction::from));
-            }
+            actions.extend(reports::answers(self.state, vm, process).map(HostAction::from));
         }
     }
 
@@ -108,7 +99,7 @@ impl HostReconciler<'_> {
             return handover::without_source(migration);
         }
         let back = self.lost_on_arrival(workload);
-        Some(back.unwrap_or_else(|| reports::ended(self.state, workload, left)).into())
+        Some(back.unwrap_or_else(|| reports::ended(workload, left)).into())
     }
 
     /// Returns whether a clean stop must wait, because the guest may have left or still lacks its disks.

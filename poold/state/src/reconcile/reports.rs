@@ -4,7 +4,6 @@
 use super::observed::ObservedProcess;
 use crate::{
     command::{Command, ContainerCommand, RestartCause, ServiceEnd, StopReason, VmCommand, VolumeCommand},
-    features::Feature,
     state::{ContainerPhase, Desired, HaPolicy, PoolState, SeedUse, StopMode, Vm, Volume},
     workload::{DesiredRunState, Workload, WorkloadKind},
 };
@@ -77,15 +76,11 @@ fn has_finished(vm: &Vm) -> bool {
 }
 
 /// Returns the report that a workload's process has ended. `process` is `None` if even its directory is gone.
-pub(super) fn ended(
-    state: &PoolState,
-    workload: &Workload<'_>,
-    process: Option<&ObservedProcess>,
-) -> Command {
+pub(super) fn ended(workload: &Workload<'_>, process: Option<&ObservedProcess>) -> Command {
     match workload.kind {
         WorkloadKind::Vm(vm) => process
             .and_then(|process| container_exit(vm, process))
-            .unwrap_or_else(|| vm_ended(state, workload, vm, process)),
+            .unwrap_or_else(|| vm_ended(workload, vm, process)),
         WorkloadKind::Volume(volume, _) => volume_ended(workload.wanted, volume, process),
     }
 }
@@ -128,20 +123,13 @@ fn is_retried(workload: &Workload<'_>, vm: &Vm) -> bool {
     !workload.is_at_first_start() && vm.ha() == HaPolicy::Restart
 }
 
-fn vm_ended(
-    state: &PoolState,
-    workload: &Workload<'_>,
-    vm: &Vm,
-    process: Option<&ObservedProcess>,
-) -> Command {
+fn vm_ended(workload: &Workload<'_>, vm: &Vm, process: Option<&ObservedProcess>) -> Command {
     if vm.desired == Desired::Stopped {
-        if process.is_some_and(|it| it.guest_exit == GuestExit::Poweroff)
-            && state.has_feature(Feature::CompleteRestores)
-        {
+        if process.is_some_and(|it| it.guest_exit == GuestExit::Poweroff) {
             return stopped(vm, StopReason::Poweroff);
         }
         let was_cut = process.is_some_and(|process| process.guest_exit == GuestExit::PowerCut);
-        let tells = was_cut && vm.stop_mode == StopMode::Clean && state.has_feature(Feature::StopTimes);
+        let tells = was_cut && vm.stop_mode == StopMode::Clean;
         return stopped(vm, if tells { StopReason::PowerCut } else { StopReason::Requested });
     }
     // A host shutdown is not a VM failure, so the VM restarts on this host regardless of its HA policy.

@@ -6,7 +6,6 @@ use super::{
 };
 use crate::{
     command::{Command, ScrubEnd, TransferEnd, VolumeCommand},
-    features::Feature,
     state::{PoolState, ScrubCursor, TransferKey, TransferPurpose, TransferSession, VmSnapshot, Volume},
 };
 use std::collections::BTreeSet;
@@ -64,7 +63,7 @@ pub fn reconcile_scrubs(state: &PoolState, me: HostId, observed: &[ObservedScrub
             (None, _) => None,
             (Some(scrub), Some(seen)) if seen.task == scrub.task => {
                 let end = match &seen.state {
-                    ObservedScrubState::Running => return scrub_progress(state, volume, seen),
+                    ObservedScrubState::Running => return scrub_progress(volume, seen),
                     ObservedScrubState::Done(counts) => ScrubEnd::Done(*counts),
                     ObservedScrubState::Failed { problem } => ScrubEnd::Failed { problem: problem.clone() },
                 };
@@ -77,14 +76,14 @@ pub fn reconcile_scrubs(state: &PoolState, me: HostId, observed: &[ObservedScrub
     owned_by(state, me).filter_map(action).collect()
 }
 
-fn scrub_progress(state: &PoolState, volume: &Volume, seen: &ObservedScrub) -> Option<HostAction> {
+fn scrub_progress(volume: &Volume, seen: &ObservedScrub) -> Option<HostAction> {
     let step = (volume.size.0 / 16).clamp(SCRUB_STEP_BYTES[0], SCRUB_STEP_BYTES[1]) / BLOCK_BYTES as u64;
     let has_advanced = |cursor: &ScrubCursor| {
         let recorded =
             volume.scrub_cursors.iter().find(|it| it.store == cursor.store).map_or(0, |it| it.checked);
         volume.replicas.contains(&cursor.store) && cursor.checked.saturating_sub(recorded) >= step
     };
-    (state.has_feature(Feature::ScrubCursors) && seen.cursors.iter().any(has_advanced)).then(|| {
+    (seen.cursors.iter().any(has_advanced)).then(|| {
         let report = VolumeCommand::ScrubAdvanced {
             volume: volume.id,
             task: seen.task,

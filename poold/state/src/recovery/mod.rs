@@ -20,7 +20,6 @@
 use crate::{
     command::{Command, HostCommand, HostFacts, JoinHost, MigrationCommand, PoolCommand, RemoveMode},
     entry::{Entry, EntryForm, Seed},
-    features::Feature,
     invariants,
     rejection::Rejection,
     safety::Rule,
@@ -178,6 +177,7 @@ pub fn recover(state: &PoolState, recovery: &Recovery<'_>) -> Result<(PoolState,
         stale: BTreeSet::new(),
         home: HostId(0),
     };
+    work.state.convert_offline();
     let evidence = newest::evidence(state, recovery);
     let disks = work.keep_disks(&evidence);
     work.keep_replica_sets();
@@ -302,7 +302,7 @@ impl RecoveryRun<'_> {
             // If the hosts of all in-sync replicas survive, don't fall back to other replicas, but let an operator
             // choose. A missing in-sync disk may still be reconnected, and a replica that was being resynced may still
             // be empty.
-            let may_return = stay && self.state.has_feature(Feature::ChosenCopies);
+            let may_return = stay;
             let is_stale = isr.is_empty() && !may_return;
             if is_stale {
                 // No in-sync replica survives, so fall back to out-of-sync replicas. Skip stores that have been
@@ -496,7 +496,10 @@ impl RecoveryRun<'_> {
             object: format!("pool {}", self.state.settings.name),
             message: "recovered after the loss of its quorum; hosts keep the data that the recovered state does not \
                       list: `poolctl volume health`"
-                .to_owned(),labels: Default::default()};
+                .to_owned(),
+            labels: Default::default(),
+            cause: None,
+        };
         self.state.events.push(event);
     }
 }

@@ -3,7 +3,6 @@
 
 use super::{Recovery, RecoveryRun, is_recovered_since};
 use crate::{
-    features::Feature,
     limits::{DISKS_PER_HOST_MAX, VOLUME_BYTES_MAX},
     state::{
         DiskMaintenance, EpochStart, Event, EventKind, HostDisk, IsrMember, PoolState, Volume, is_same_log,
@@ -36,7 +35,6 @@ pub(super) fn evidence<'a>(state: &PoolState, recovery: &Recovery<'a>) -> Eviden
         is_same_log: newer.is_some_and(|newer| !is_recovered_since(newer, state.revision)),
         stores: recovery.stores.iter().filter(is_known).collect(),
         survivors: recovery.survivors,
-        leader: recovery.survivors.first().copied().filter(|_| recovery.newcomer.is_none()),
     }
 }
 
@@ -50,8 +48,7 @@ impl RecoveryRun<'_> {
             if self.state.disks.contains(&disk.id) || !self.survives(disk.host) {
                 continue;
             }
-            let fits = self.state.has_feature(Feature::Disks)
-                && self.state.stores_of(disk.host).count() < DISKS_PER_HOST_MAX
+            let fits = self.state.stores_of(disk.host).count() < DISKS_PER_HOST_MAX
                 && self.state.check_disk_path(disk.host, &disk.path).is_ok();
             if fits {
                 self.state.disks.insert(disk.id, HostDisk { duty: DiskMaintenance::Active, ..disk.clone() });
@@ -246,6 +243,7 @@ impl RecoveryRun<'_> {
                     "newer than the recovered state, which does not know it; its data stays: {place}"
                 ),
                 labels: Default::default(),
+                cause: None,
             });
         }
     }

@@ -141,6 +141,8 @@ pub enum VmRejection {
     Importing { vm: String },
     #[error("vm {vm} is not being imported")]
     NotImporting { vm: String },
+    #[error("vm {vm} is waiting for recovery: its host {host} is down")]
+    AwaitsRecovery { vm: String, host: String },
 }
 
 impl VmRejection {
@@ -157,6 +159,7 @@ impl VmRejection {
             Self::SnapshotInUse { .. } => "SNAPSHOT_IN_USE",
             Self::Reverting { .. } => "VM_REVERTING",
             Self::HasOrder { .. } => "VM_HAS_ORDER",
+            Self::AwaitsRecovery { .. } => "VM_ALREADY_PLACED",
             Self::Suspended { .. } => "VM_SUSPENDED",
             Self::HasFailed { .. } => "VM_HAS_FAILED",
             Self::NotSuspended { .. } => "VM_NOT_SUSPENDED",
@@ -199,6 +202,7 @@ impl VmRejection {
             | Self::NoSpaceForMemory { .. }
             | Self::MemoryFitsElsewhere { .. }
             | Self::NoSeed { .. }
+            | Self::AwaitsRecovery { .. }
             | Self::Rebooting { .. } => RejectionClass::Precondition,
             Self::NoSuchDisk { .. } | Self::NoSuchNic { .. } => RejectionClass::NotFound,
         }
@@ -228,6 +232,7 @@ impl VmRejection {
             | Self::DisksChanged { vm, .. }
             | Self::DisksBusy { vm, .. }
             | Self::TooManySnapshots { vm, .. }
+            | Self::AwaitsRecovery { vm, .. }
             | Self::HasOrder { vm, .. } => format!("vm {vm}"),
             Self::SnapshotInUse { snapshot, .. }
             | Self::SnapshotNotReady { snapshot, .. }
@@ -289,7 +294,8 @@ Self::NotImporting { .. } => "begin an import under a free name with `poolctl vm
             Self::NoSeed { .. } => {
                 "change the setting inside the guest; with a guest agent, `poolctl vm ssh-key` sets SSH keys".into()
             }
-            Self::HasOrder { vm, group } => {
+            Self::AwaitsRecovery { vm, .. } => format!("the pool restarts it as soon as it can; see `poolctl vm explain {vm}`"),
+Self::HasOrder { vm, group } => {
                 format!("remove it from that group first: `poolctl group remove {group} --vm {vm}`")
             }
         }

@@ -136,8 +136,8 @@ mod tests {
         let nics = [0xb5, 2].map(|last| MacAddress([10, 0, 0, 0, 0, last]));
         let bus = PciBus::default().with([VolumeId(7)].into_iter(), nics.into_iter(), None);
         let mut bytes = Vec::new();
-        crate::named::append(&mut bytes, &bus).unwrap();
-        assert_eq!(crate::named::read(&bytes), Ok(bus));
+        crate::form::named::append(&mut bytes, &bus).unwrap();
+        assert_eq!(crate::form::named::read(&bytes), Ok(bus));
     }
 
     #[test]

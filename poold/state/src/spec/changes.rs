@@ -2,13 +2,10 @@
 
 use super::{
     pc::PcSpec,
-    vm::{HaPolicy, VmSpec, level_of},
+    vm::{HaPolicy, VmSpec},
 };
 use types::nic::NicOptions;
-use types::{
-    Feature,
-    settings::{TakesEffect, VmSetting},
-};
+use types::settings::{TakesEffect, VmSetting};
 
 /// The field of `T` that stores a setting.
 struct Binding<T> {
@@ -93,29 +90,6 @@ fn differing<T>(bindings: &[Binding<T>], old: &T, new: &T) -> impl Iterator<Item
 }
 
 impl VmSpec {
-    /// Returns the feature level that these settings need, or `None` if every supported level has them.
-    #[must_use]
-    pub fn level(&self) -> Option<u32> {
-        let of_container = self.container.as_ref().map(|_| VmSetting::Container);
-        let of_seed = self.seed.as_ref().filter(|seed| seed.has_changes()).map(|_| Feature::GuestSettings);
-        let of_nics =
-            self.nics.iter().any(|nic| nic.options != NicOptions::NONE).then_some(Feature::GuestNetworks);
-        let of_secrets = self
-            .container
-            .as_ref()
-            .filter(|it| !it.secret_files.is_empty())
-            .map(|_| Feature::ContainerApplications);
-        let default = Self::default();
-        let features = differing(VM, &default, self)
-            .chain(of_container)
-            .map(VmSetting::feature)
-            .chain(of_seed)
-            .chain(of_nics)
-            .chain(of_secrets);
-        let levels = features.filter(|feature| *feature != Feature::Base).map(Feature::level);
-        levels.chain(self.cpu_profile.and_then(level_of)).chain(self.pc.as_deref().map(PcSpec::level)).max()
-    }
-
     /// Returns the settings that differ in `to`, each with the time at which the change takes effect.
     #[must_use]
     pub fn changes(&self, to: &Self) -> Vec<(VmSetting, TakesEffect)> {

@@ -1,10 +1,10 @@
 //! The container part of a VM's settings. The VM's first disk is the container's root.
 
 use crate::{
-    content_hash::ContentHash,
     form::is_default,
     limits::{CONTAINER_FILES_MAX, CONTAINER_TEXT_BYTES_MAX, VM_DISKS_MAX},
     rejection::{Rejection, require_setting as require},
+    spec::content_hash::ContentHash,
 };
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;

@@ -2,9 +2,9 @@
 
 use super::{ContainerSpec, GuestImages, Mount, NewMount, PciBus, VmSpec};
 use crate::{
-    content_hash::ContentHash,
     limits::{CMDLINE_BYTES_MAX, CONTAINER_MEMORY_BYTES_MIN, VM_MEMORY_BYTES_MIN},
     rejection::{Rejection, require_setting as require},
+    spec::content_hash::ContentHash,
 };
 use types::{
     ByteCount, VolumeId,

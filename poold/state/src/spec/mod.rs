@@ -7,6 +7,7 @@ mod bus;
 mod changes;
 mod container;
 mod container_vm;
+pub(crate) mod content_hash;
 mod pc;
 pub mod seed;
 #[cfg(test)]

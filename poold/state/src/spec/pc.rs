@@ -8,7 +8,7 @@ use crate::{
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use types::{
-    Feature, ImageId, MacAddress, VolumeId,
+    ImageId, MacAddress, VolumeId,
     pc::{
         BootDevice, CDROMS_MAX, CpuModel, DiskModel, DiskProfile, DisplayProtocol, Firmware, GuestOs,
         MACHINE_TYPE_DEFAULT, NicModel, NicName, SERIAL_OF_UUID, is_machine_type,
@@ -111,24 +111,6 @@ impl PcSpec {
             serial_number: String::new(),
             cpu_model: CpuModel::Qemu64,
         }
-    }
-
-    /// Returns the feature level that these settings need.
-    #[must_use]
-    pub fn level(&self) -> u32 {
-        let mut models = self.disk_models.values().chain([&self.disk_model]);
-        let uses = [
-            (self.disk_profile == DiskProfile::Modern, Feature::DiskProfiles),
-            (self.update_keys, Feature::PcHardware),
-            (!self.nic_names.is_empty(), Feature::PcHardware),
-            (!self.serial_number.is_empty(), Feature::PcHardware),
-            (self.cpu_model == CpuModel::Host, Feature::PcHardware),
-            (models.any(|it| *it == DiskModel::VirtioScsi), Feature::PcHardware),
-        ];
-        uses.iter()
-            .filter(|(is_used, _)| *is_used)
-            .map(|(_, feature)| feature.level())
-            .fold(Feature::Q35.level(), u32::max)
     }
 
     /// Removes the UUID and a chosen serial number, which a copy of the VM must not share.

@@ -1,10 +1,10 @@
 //! Cloud-init settings of a guest. The seed disk is regenerated from them at each boot and is not stored.
 
 use crate::{
-    content_hash::ContentHash,
     form::is_default,
     limits::{LOGIN_BYTES_MAX, PASSWORD_HASH_BYTES_MAX, REPLACED_KEYS_BYTES_MAX, SEED_TEXT_BYTES_MAX},
     rejection::{Field, Rejection, check_range},
+    spec::content_hash::ContentHash,
 };
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 use std::fmt;
@@ -103,13 +103,6 @@ impl GuestSeed {
         // users.
         let texts = self.replaced_keys.iter().flat_map(|it| it.keys.iter().chain([&it.user]));
         check_range(Field::SshKeys, texts.map(|text| text.len() as u64).sum(), 0, REPLACED_KEYS_BYTES_MAX)
-    }
-
-    /// Returns whether the seed uses fields that were introduced with
-    /// [`Feature::GuestSettings`](crate::features::Feature::GuestSettings).
-    #[must_use]
-    pub fn has_changes(&self) -> bool {
-        self.network_changed || !self.replaced_keys.is_empty() || self.password_hash.is_some()
     }
 
     /// Returns whether the seed may set the password of `user`. The image's default user can have any name.

@@ -8,7 +8,6 @@ use crate::{
         CreateNetwork, Govern, NetworkCommand, NewGateway, NewRange, NewSubnet, PoolChange, SetNetwork,
         SetVolume, VolumeCommand,
     },
-    features::OLDEST,
     fixture::Pool,
     state::{Ipv6Mode, NetworkAddressing, NetworkLink, Vm},
 };
@@ -20,40 +19,39 @@ use types::{
 
 type Edit<T> = fn(&mut T);
 
-/// A change of each field, with the level and the name in `Vm.pending` that releases have for it.
-const RELEASED: &[(Edit<VmSpec>, u32, Option<&str>)] = &[
-    (|it| it.vcpus = 2, 4, Some("vcpus")),
-    (|it| it.memory = ByteCount(1), 4, Some("memory_bytes")),
-    (|it| it.disks.push(VolumeId(1).into()), 4, Some("disks")),
-    (|it| it.kernel = Some(ImageId(1)), 4, Some("kernel")),
-    (|it| it.initrd = Some(ImageId(1)), 4, Some("initrd")),
-    (|it| it.cmdline.push('a'), 4, Some("cmdline")),
-    (|it| it.ha = HaPolicy::None, 4, None),
-    (|it| it.priority = 1, 4, None),
-    (|it| it.nics.push(NicSpec::on(NetworkId(1))), 4, Some("nics")),
-    (|it| it.cpu_profile = Some(CpuProfile::Level3), 4, Some("cpu_profile")),
-    (|it| it.cpu_level = Some(CpuLevel::V2), 6, Some("cpu_level")),
-    (|it| it.cluster = Some(ClusterId(1)), 4, Some("cluster")),
-    (|it| it.pages = MemoryPages::Huge, 4, Some("huge_pages")),
-    (|it| it.hostname = Some("a".into()), 5, Some("hostname")),
-    (|it| it.seed = Some(Box::<GuestSeed>::default()), 5, Some("seed")),
-    (|it| it.stop_timeout_s = Some(1), 5, None),
-    (|it| it.no_freeze = true, 5, None),
-    (|it| it.pci = Some(PciBus::default()), 5, Some("bus")),
-    (|it| it.memory_max = Some(ByteCount(1)), 5, Some("memory_max_bytes")),
-    (|it| it.pc = Some(Box::new(PcSpec::new(GuestOs::Linux))), 6, Some("machine")),
+/// A change of each field, with the name in `Vm.pending` that releases have for it.
+const RELEASED: &[(Edit<VmSpec>, Option<&str>)] = &[
+    (|it| it.vcpus = 2, Some("vcpus")),
+    (|it| it.memory = ByteCount(1), Some("memory_bytes")),
+    (|it| it.disks.push(VolumeId(1).into()), Some("disks")),
+    (|it| it.kernel = Some(ImageId(1)), Some("kernel")),
+    (|it| it.initrd = Some(ImageId(1)), Some("initrd")),
+    (|it| it.cmdline.push('a'), Some("cmdline")),
+    (|it| it.ha = HaPolicy::None, None),
+    (|it| it.priority = 1, None),
+    (|it| it.nics.push(NicSpec::on(NetworkId(1))), Some("nics")),
+    (|it| it.cpu_profile = Some(CpuProfile::Level3), Some("cpu_profile")),
+    (|it| it.cpu_level = Some(CpuLevel::V2), Some("cpu_level")),
+    (|it| it.cluster = Some(ClusterId(1)), Some("cluster")),
+    (|it| it.pages = MemoryPages::Huge, Some("huge_pages")),
+    (|it| it.hostname = Some("a".into()), Some("hostname")),
+    (|it| it.seed = Some(Box::<GuestSeed>::default()), Some("seed")),
+    (|it| it.stop_timeout_s = Some(1), None),
+    (|it| it.no_freeze = true, None),
+    (|it| it.pci = Some(PciBus::default()), Some("bus")),
+    (|it| it.memory_max = Some(ByteCount(1)), Some("memory_max_bytes")),
+    (|it| it.pc = Some(Box::new(PcSpec::new(GuestOs::Linux))), Some("machine")),
 ];
 
 #[test]
-fn vm_settings_keep_their_released_levels_effects_and_order() {
+fn vm_settings_keep_their_released_effects_and_order() {
     let (mut all, mut order) = (VmSpec::default(), Vec::new());
-    for (edit, level, pending) in RELEASED {
+    for (edit, pending) in RELEASED {
         let mut spec = VmSpec::default();
         edit(&mut spec);
         edit(&mut all);
         let [(setting, effect)] = VmSpec::default().changes(&spec)[..] else { panic!("{spec:?}") };
         order.push((setting, effect));
-        assert_eq!([setting.feature().level(), spec.level().unwrap_or(OLDEST)], [*level; 2], "{setting:?}");
         let mut vm = Vm { placement: Some(HostId(1)), ..Vm::unused(VmId(1), "web", VmSpec::default()) };
         vm.set_desired_spec(spec.clone());
         assert_eq!(vm.pending().next().map(VmSetting::as_str), *pending);
@@ -114,11 +112,8 @@ fn set_pool(setting: PoolSetting, value: u64) -> Command {
 }
 
 #[test]
-fn pool_settings_have_the_ranges_and_levels_of_the_table() {
+fn pool_settings_have_the_ranges_of_the_table() {
     for &setting in PoolSetting::ALL {
-        let is_known =
-            |level: &u32| Pool::at_level(1, *level).state.check_level(&set_pool(setting, 1)).is_ok();
-        assert_eq!((OLDEST..).find(is_known), Some(setting.feature().level()), "{setting:?}");
         if setting.range() != Range::ANY {
             assert_bounds(&mut Pool::new(1), setting.range(), |_, value| set_pool(setting, value));
         }

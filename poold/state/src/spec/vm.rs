@@ -212,12 +212,6 @@ pub(crate) fn check_stop_timeout(seconds: u32) -> Result<(), Rejection> {
     check_range(Field::StopTimeout, u64::from(seconds) * 1000, min * 1000, max * 1000)
 }
 
-/// Returns the feature level that a CPU profile needs, or `None` if every supported level has the profile.
-#[must_use]
-pub(crate) fn level_of(profile: CpuProfile) -> Option<u32> {
-    (!profile.is_released()).then_some(5)
-}
-
 impl VmSpec {
     /// Returns the VM's volumes: its disks in device order, then its firmware volume.
     pub fn volumes(&self) -> impl Iterator<Item = VolumeId> {

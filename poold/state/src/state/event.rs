@@ -23,6 +23,25 @@ pub struct Event {
     /// The access labels that the object had.
     #[serde(default, skip_serializing_if = "is_default")]
     pub labels: Labels,
+    /// Set from level 8 on. Read it with [`PoolState::cause_of`](crate::PoolState::cause_of).
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub cause: Option<EventCause>,
+}
+
+/// What distinguishes an event that the pool reads again from the others of its kind.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum EventCause {
+    /// A recovery hold was set.
+    HoldSet,
+    /// A VM failed because its host went down.
+    HostDown,
+    /// The pool had no quorum for a while.
+    Outage,
+}
+
+/// Returns the error of an operation that ended because a host went down.
+pub(crate) fn host_down_text(host: &str) -> String {
+    format!("host {host} went down")
 }
 
 /// The kind of change that an event reports.
@@ -206,6 +225,13 @@ impl EventLog {
                 self.events.pop_front();
             }
             self.oldest_revision = oldest + 1;
+        }
+    }
+
+    /// Sets the cause of the newest event.
+    pub(crate) fn set_last_cause(&mut self, cause: EventCause) {
+        if let Some(event) = self.events.back_mut() {
+            event.cause = Some(cause);
         }
     }
 

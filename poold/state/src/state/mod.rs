@@ -24,8 +24,8 @@ pub mod template;
 pub mod vm;
 pub mod volume;
 
-pub use crate::content_hash::{ContentHash, ParseContentHashError};
 pub use crate::phases::{HostState, MigrationDirection, MigrationPhase};
+pub use crate::spec::content_hash::{ContentHash, ParseContentHashError};
 pub use admin::alert::{Alert, AlertKind};
 pub use admin::audit::{AuditLog, AuditRecord};
 pub use admin::grant::{Grant, Granted};
@@ -49,7 +49,8 @@ pub use container::{
     ContainerUpdate, GuestAge, GuestPackage, SnapshotContainer,
 };
 pub use damage::Damage;
-pub use event::{Event, EventKind, EventLog};
+pub(crate) use event::host_down_text;
+pub use event::{Event, EventCause, EventKind, EventLog};
 pub use host::disk::{DiskProblem, HostDisk, Store};
 pub use host::health::{GuestLease, Impairment, Unfenced};
 pub use host::link::{HostLinks, Link, LinkFault};

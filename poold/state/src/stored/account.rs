@@ -14,7 +14,6 @@
 use crate::{
     PoolState,
     command::IsrChange,
-    features::Feature,
     state::{IsrMember, Volume},
 };
 use std::collections::BTreeSet;
@@ -48,10 +47,10 @@ impl StoreContents {
     /// still need.
     #[must_use]
     pub fn account(&self, state: &PoolState) -> Vec<IsrCorrection> {
-        state.volumes.values().filter_map(|volume| self.account_of(state, volume)).collect()
+        state.volumes.values().filter_map(|volume| self.account_of(volume)).collect()
     }
 
-    fn account_of(&self, state: &PoolState, volume: &Volume) -> Option<IsrCorrection> {
+    fn account_of(&self, volume: &Volume) -> Option<IsrCorrection> {
         let gone = IsrMember::gone(self.store);
         let say = |said: &IsrMember, is_due_first| {
             let (epoch, isr_version) = (volume.epoch, volume.isr_version);
@@ -59,7 +58,6 @@ impl StoreContents {
             let change = IsrChange { volume: volume.id, epoch, isr_version, store, incarnation };
             Some(IsrCorrection { change, is_due_first })
         };
-        let proves = state.has_feature(Feature::ProvedCopies);
         let Some(member) = volume.isr_member(self.store) else {
             let (is_here, is_known) =
                 (self.unclaimed.contains(&volume.id), volume.unclaimed_at.contains(&self.store));
@@ -68,21 +66,17 @@ impl StoreContents {
         if *member == gone {
             return None;
         }
-        if member.after_power_loss(&self.incarnation).is_none() {
-            return if proves { None } else { say(member, true) };
-        }
+        member.after_power_loss(&self.incarnation)?;
         // Determine whether the store must hold the volume. It must once any epoch has a recorded start, because an
         // owner records that only after every in-sync replica has stored its promise.
         let has_begun = volume.epoch_history.iter().any(|epoch| epoch.start_seq.is_some())
             || volume.chosen == Some(self.store);
         // Treat an incomplete replica as lost only if it is the sole member of the in-sync set; otherwise the owner
         // resyncs it from another member.
-        let is_useless = proves
-            && self.half_made.contains(&volume.id)
-            && volume.isr.len() == 1
-            && volume.chosen != Some(self.store);
+        let is_useless =
+            self.half_made.contains(&volume.id) && volume.isr.len() == 1 && volume.chosen != Some(self.store);
         if has_begun && (is_useless || !self.stored.contains(&volume.id)) {
-            return say(if proves { &gone } else { member }, proves);
+            return say(&gone, true);
         }
         None
     }
@@ -160,11 +154,8 @@ mod tests {
     }
 
     #[test]
-    fn another_store_leaves_the_sets_first_where_the_pool_would_take_it_for_the_old_one() {
-        let said = store("b", &[]).account(&state(OLDEST));
-        assert_eq!(said.len(), 1);
-        assert!(said[0].is_due_first && said[0].change.incarnation.0 == "boot-1:a");
-        assert_eq!(store("b", &[]).account(&state(NEWEST)), [], "there the log in its name is enough");
+    fn another_store_is_told_from_the_old_one_by_its_log() {
+        assert_eq!(store("b", &[]).account(&state(NEWEST)), [], "the log in its name is enough");
     }
 
     #[test]

@@ -5,7 +5,6 @@ use super::StoreContents;
 use crate::{
     PoolState,
     command::{ReportInventory, ReportedReplica, UnclaimedCommand},
-    features::Feature,
     recovery::JUMP,
     safety::Rule,
     state::{Volume, volume::inventory::CopyContents},
@@ -54,7 +53,7 @@ impl StoreContents {
         state: &PoolState,
         read: impl Fn(VolumeId) -> Option<CopyContents>,
     ) -> Vec<UnclaimedCommand> {
-        let is_wanted = state.revision >= JUMP && state.has_feature(Feature::RecoveredOperations);
+        let is_wanted = state.revision >= JUMP;
         if !is_wanted || !Rule::RecoveryFindsSnapshots.holds() {
             return Vec::new();
         }

@@ -139,8 +139,8 @@ impl World {
         let (Some(vm), Some(at)) = (self.rng.pick_any(&vms), self.rng.pick_any(&hosts)) else { return };
         let host = self.hosts[at].id;
         let command = match self.rng.below(21) {
-            0..3 => Command::Vm(VmCommand::StartVm { vm, host: None }),
-            3 => Command::Vm(VmCommand::StopVm { vm, mode: StopMode::Clean }),
+            0..3 => Command::Vm(VmCommand::start(vm, None)),
+            3 => Command::Vm(VmCommand::stop(vm, StopMode::Clean)),
             4 => Command::Vm(VmCommand::PauseVm { vm }),
             5 => Command::Vm(VmCommand::ResumeVm { vm }),
             6..9 => {

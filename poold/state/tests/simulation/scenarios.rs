@@ -275,8 +275,8 @@ impl Case<'_> {
             };
         let command = match words[..] {
             ["vm", "delete", _] => Command::Vm(VmCommand::DeleteVm { vm }),
-            ["vm", "stop", _, "--force"] => Command::Vm(VmCommand::StopVm { vm, mode: StopMode::Force }),
-            ["vm", "start", _] => Command::Vm(VmCommand::StartVm { vm, host: None }),
+            ["vm", "stop", _, "--force"] => Command::Vm(VmCommand::stop(vm, StopMode::Force)),
+            ["vm", "start", _] => Command::Vm(VmCommand::start(vm, None)),
             ["host", "drain", host, ..] => {
                 Command::Host(HostCommand::DrainHost { host: self.world.hosts[host_of(host)?].id })
             }

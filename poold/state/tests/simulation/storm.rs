@@ -211,7 +211,7 @@ impl Storm {
             },
         }))));
         let Outcome::Vm(vm) = created else { panic!("a VM") };
-        self.apply(Command::Vm(VmCommand::StartVm { vm, host: None }));
+        self.apply(Command::Vm(VmCommand::start(vm, None)));
         self.runs(vm);
         vm
     }

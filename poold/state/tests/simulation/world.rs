@@ -189,7 +189,7 @@ impl World {
         let vm =
             self.commit(VmCommand::CreateVm(Box::new(CreateVm { name: format!("vm{number}"), spec })).into());
         let Some(Outcome::Vm(vm)) = vm else { panic!("a VM") };
-        self.commit(Command::Vm(VmCommand::StartVm { vm, host: None }));
+        self.commit(Command::Vm(VmCommand::start(vm, None)));
     }
 
     /// Commits a command and checks the invariants. Returns its outcome, or `None` if it was rejected.

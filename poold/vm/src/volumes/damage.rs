@@ -102,7 +102,6 @@ pub fn faults(volume: &VolumeHandle) -> v1::VolumeFaults {
             ResyncObstacle::NoSource => "no-source",
             ResyncObstacle::AwaitsOrigin => "awaits-origin",
             ResyncObstacle::TooSlow => "too-slow",
-            ResyncObstacle::NeedsUpgrade => "needs-upgrade",
             ResyncObstacle::Failed => "failed",
         };
         v1::StalledResync { store_id: stalled.store.0, obstacle: obstacle.to_owned() }

@@ -78,7 +78,6 @@ impl Authority for Pool {
                 size: size_of(volume),
                 history,
                 is_read_once: false,
-                carries_damage: true,
             })
         })
     }

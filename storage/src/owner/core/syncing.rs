@@ -106,12 +106,11 @@ impl Owner {
         let current = resync.source();
         let eligible = self.eligible_sources(target, upto);
         let are_all = self.view().is_some_and(|view| view.isr.len() == eligible.len());
-        let now = self.now;
         let Some((_, resync)) = self.syncing(target) else { return Ok(()) };
         let usable: Vec<_> = eligible.iter().copied().filter(|(store, _)| resync.may_use(*store)).collect();
         let next = current.filter(|current| usable.contains(current)).or(usable.first().copied());
         resync.set_source(next);
-        resync.set_rescue_sources(Sources { usable, are_all, now });
+        resync.set_rescue_sources(Sources { usable, are_all });
         if next.is_none() && !eligible.is_empty() { Err(()) } else { Ok(()) }
     }
 

@@ -8,7 +8,6 @@ use crate::types::{
 use crate::{ReplicaOptions, ReplicaServer};
 use bytes::Bytes;
 use std::net::{SocketAddr, UdpSocket};
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
@@ -28,7 +27,6 @@ const PATIENCE: Duration = Duration::from_secs(30);
 /// The committed state of the in-memory pool.
 struct Pool {
     view: Mutex<VolumeView>,
-    is_below_level_6: AtomicBool,
 }
 
 fn secret(epoch: Epoch) -> AttachmentSecret {
@@ -107,7 +105,6 @@ impl Authority for Pool {
                 size: ByteCount(SIZE),
                 history,
                 is_read_once: false,
-                carries_damage: !self.is_below_level_6.load(Ordering::Relaxed),
             })
         })
     }
@@ -138,7 +135,7 @@ impl Cluster {
             isr: Vec::new(),
             epoch_history: Vec::new(),
         };
-        let pool = Arc::new(Pool { view: Mutex::new(view), is_below_level_6: AtomicBool::new(false) });
+        let pool = Arc::new(Pool { view: Mutex::new(view) });
         let free = || UdpSocket::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
         let dir = tempfile::tempdir().unwrap();
         let mut cluster =

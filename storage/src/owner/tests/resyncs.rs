@@ -1,11 +1,8 @@
 //! Tests of resyncs that hit damaged blocks, and of the obstacles that an owner reports.
 
 use super::*;
-use crate::frames::{FrameReader, FrameWriter};
-use crate::incoming::Buffered;
-use crate::wire::{Answer, Request, RequestId, Response, VERSION_6_OFFER, WIRE_VERSION};
 use ::tests::wait::until;
-use types::{Incarnation, SnapshotId};
+use types::SnapshotId;
 
 /// Starts a test cluster, stops its third replica, and writes three blocks to the other two.
 async fn written_by_two() -> (Cluster, VolumeHandle) {
@@ -67,46 +64,10 @@ async fn a_resync_takes_each_block_from_any_replica_and_carries_the_others_as_da
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn below_level_6_a_lost_block_is_a_named_obstacle_and_reads_go_around_damage() {
-    let (mut cluster, volume) = written_by_two().await;
-    cluster.pool.is_below_level_6.store(true, Ordering::Relaxed);
+async fn reads_go_around_damage() {
+    let (cluster, volume) = written_by_two().await;
     for (index, fill) in [(0, 0xa1), (1, 0xb2), (0, 0xc3), (1, 0xc3)] {
         assert_eq!(cluster.damage(index, &block(fill)), 1);
     }
     assert_eq!(volume.read(0, 2 * BLOCK_BYTES).await.unwrap(), [block(0xa1), block(0xb2)].concat());
-    cluster.up(2).await;
-    wait_stalled(&volume, ResyncObstacle::NeedsUpgrade).await;
-    wait_unreadable(&volume, &[at(2)], 0).await;
-    assert_eq!(cluster.pool.view().isr.len(), 2);
-}
-
-/// The test plays a replica, once offering block protocol version 6 and once supporting only version 5.
-#[tokio::test]
-async fn a_request_of_version_6_goes_only_to_a_replica_that_offers_it() {
-    use link::{LinkEventKind, LinkTask};
-    for offers in [false, true] {
-        let dir = tempfile::tempdir().unwrap();
-        let path = dir.path().join("sock");
-        let listener = tokio::net::UnixListener::bind(&path).unwrap();
-        let (events, mut inbox) = tokio::sync::mpsc::channel(8);
-        let link = LinkTask::new(store(0), ReplicaRoute::Unix(path), events, Arc::default(), Arc::default());
-        tokio::spawn(link.run());
-        let (read, write) = tokio::io::split(listener.accept().await.unwrap().0);
-        let (mut read, mut write) = (FrameReader::new(Buffered::new(read)), FrameWriter::new(write));
-        assert!(matches!(read.next().await.unwrap().header, Request::Hello { version: 5 }));
-        let incarnation = Incarnation("boot:log".to_owned());
-        write.push(&Response::Welcome { version: WIRE_VERSION, incarnation }, &Bytes::new());
-        for id in [VERSION_6_OFFER, RequestId(0)].into_iter().skip(usize::from(!offers)) {
-            write.push(&Response::Answer { id, answer: Answer::Done }, &Bytes::new());
-        }
-        write.flush().await.unwrap();
-        let LinkEventKind::Up { frames, .. } = inbox.recv().await.unwrap().kind else { panic!("not up") };
-        inbox.recv().await.unwrap();
-        let inspect = Request::Inspect { id: RequestId(1), view: View::Live, block: BlockIndex(0) };
-        frames.send(inspect, Bytes::new());
-        frames.send(Request::Flush, Bytes::new());
-        let first: Request = read.next().await.unwrap().header;
-        assert_eq!(first.needs_version().is_some(), offers);
-        assert_eq!(inbox.try_recv().is_ok(), !offers, "the link answers in the place of an older replica");
-    }
 }

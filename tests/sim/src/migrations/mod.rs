@@ -248,11 +248,11 @@ impl World {
             }
             SourceCommand::Pause(PauseMode::Drain) => return self.pause(key),
             SourceCommand::Pause(PauseMode::Handover) => self.pause_for_handover(key),
-            SourceCommand::SaveState(version) => {
-                SourceEvent::StateSaved { bytes: expect_ok(memory.save_state(version)).len() as u64 }
+            SourceCommand::SaveState => {
+                SourceEvent::StateSaved { bytes: expect_ok(memory.save_state()).len() as u64 }
             }
             SourceCommand::SendState => {
-                let state = expect_ok(memory.save_state(WireVersion::NEWEST));
+                let state = expect_ok(memory.save_state());
                 return self.send(id, Stream::State, Event::State(state));
             }
             SourceCommand::HashMemory(_) => {

@@ -63,7 +63,7 @@ fn maintenance_stops_at_a_failure_and_resumes_and_a_power_on_starts_what_ran() -
         pool.poolctl(&["pool", "shutdown", "--run", "echo off $HOST_IP"])?
             .ok()?
             .stderr
-            .contains("off 10.99.0.3")
+            .contains("off 10.99.0.4")
     );
     fails_with(&pool, "vm start web", "POOL_SHUT_DOWN")?;
     pool.hosts().iter().try_for_each(Host::kill9_host)?;
@@ -96,36 +96,36 @@ fn maintenance_waits_for_a_reboot_and_spares_a_host_that_the_pool_needs() -> Res
     guest.restarted(acknowledged).map(drop)
 }
 
-/// Starts a pool of release 0.3 that this build's `poolctl` manages.
-pub fn released_pool() -> Result<Pool> {
+/// Starts a pool of release 0.4 that this build's `poolctl` manages.
+fn released_pool() -> Result<Pool> {
     static UNPACKED: Once = Once::new();
-    let dir = tests::binaries::target_root().join("released-8b646838");
+    let dir = tests::binaries::target_root().join("released-438664e8");
     let mut unpack = Command::new(tests::binaries::workspace_dir().join("tests/released/unpack-programs"));
     UNPACKED.call_once(|| {
         assert!(
             dir.join("poold").exists()
-                || unpack.args(["--build", "8b646838"]).arg(&dir).status().unwrap().success()
+                || unpack.args(["--build", "438664e8"]).arg(&dir).status().unwrap().success()
         )
     });
     builder().binaries(Binaries { poolctl: Binaries::build()?.poolctl, ..Binaries::in_dir(&dir)? }).start()
 }
 
 #[test]
-#[ignore = "needs the programs of 0.3: `cargo xtask test --long`"]
-fn maintenance_upgrades_a_pool_of_release_0_3() -> Result<()> {
+#[ignore = "needs the programs of 0.4: `cargo xtask test --long`"]
+fn maintenance_upgrades_a_pool_of_release_0_4() -> Result<()> {
     let _turn = in_turn();
     let pool = released_pool()?;
     Guest::start(&pool, "web", "h2")?;
     let (output, rebooted) = maintain(&pool, "none")?;
     eprintln!("{}", output.ok()?.stderr);
     assert_eq!(rebooted.len(), 3);
-    wait_output(&pool, "pool status", r#""feature_level":7"#, true)?;
+    wait_output(&pool, "pool status", r#""feature_level":8"#, true)?;
     check_undisturbed(&pool)
 }
 
 #[test]
-#[ignore = "needs the programs of 0.3: `cargo xtask test --long`"]
-fn a_process_of_release_0_3_changes_its_link_and_is_fenced_within_a_short_recovery_time() -> Result<()> {
+#[ignore = "needs the programs of 0.4: `cargo xtask test --long`"]
+fn a_process_of_release_0_4_changes_its_link_and_is_fenced_within_a_short_recovery_time() -> Result<()> {
     let _turn = in_turn();
     let pool = released_pool()?;
     let guest = Guest::start(&pool, "web", "h2")?;
@@ -134,7 +134,7 @@ fn a_process_of_release_0_3_changes_its_link_and_is_fenced_within_a_short_recove
         guest.keeps_writing(5, "a daemon is upgraded")?;
         pool.wait_in_sync("web-disk", 3, PATIENCE)?;
     }
-    wait_output(&pool, "pool status", r#""feature_level":7"#, true)?;
+    wait_output(&pool, "pool status", r#""feature_level":8"#, true)?;
     pool.add_spare_link()?;
     pool.set_link(1, Link::Main, false)?;
     guest.keeps_writing(12, "the main link fails")?;

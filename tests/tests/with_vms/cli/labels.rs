@@ -65,28 +65,3 @@ fn limited_roles(pool: &Pool) -> Result<()> {
     assert!(ends(pool, 0, "user token list")?.stdout.contains("team=b"));
     Ok(())
 }
-
-#[test]
-fn options_that_older_hosts_would_ignore_are_refused_before_anything_changes() -> Result<()> {
-    let _turn = in_turn();
-    let pool = Pool::builder().hosts(1).timing(Timing::Fast).feature_level(5).start()?;
-    pool.run("volume create data --size 1MiB")?;
-    for line in [
-        "volume create new --size 1MiB --protect",
-        "volume set data --name new --label a=1",
-        "vm create new --from base --description text",
-        "template create new --from-vm web --label a=1",
-        "user create ann --role viewer -l a=1 --password-file -",
-        "user role admin viewer -l a=1",
-        "vm create new --from base --host h1",
-        "vm create new --from base --password-file -",
-        "vm create new --from base --disk 1GiB",
-        "vm set web --add-disk 1GiB",
-        "user token create admin --role viewer -l a=1",
-    ] {
-        pool.refuses(line, "feature level 6 is needed")?;
-    }
-    ends(&pool, 3, "volume delete -l a=1 --yes")?;
-    assert_eq!(names(&pool, "volume list")?, "data");
-    Ok(())
-}

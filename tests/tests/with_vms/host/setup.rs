@@ -90,16 +90,11 @@ fn a_host_that_could_not_serve_does_not_join_and_uses_no_token() -> Result<()> {
 fn what_cargo_installs_from_a_clone_runs_a_vm() -> Result<()> {
     let folder = target_root().join("installed");
     let url = format!("file://{}", workspace_dir().display());
-    let mut install = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
-    forget_this_package(&mut install);
-    // Build without optimization, and keep the target directory for the next run.
-    install.args(["install", "--locked", "--debug", "--force", "--git", &url, "--root"]).arg(&folder);
-    install
-        .args(["poold", "poold-vm", "poold-backup", "poolctl"])
-        .env("CARGO_TARGET_DIR", folder.join("target"));
-    // Unlike a profile setting, these flags also reach the packages that `Cargo.toml` optimizes, which cargo compiles
-    // once for each program.
-    install.env("RUSTFLAGS", "-C opt-level=0 -C debug-assertions=off").env_remove("RUSTC_WORKSPACE_WRAPPER");
+    let line = tests::examples::command("docs/install.md", "cargo install ")?.replace("URL", &url);
+    let mut install = Command::new("sh");
+    forget_this_package(install.args(["-c", &line])).env_remove("RUSTC_WORKSPACE_WRAPPER");
+    // Keep the target directory for the next run.
+    install.env("CARGO_INSTALL_ROOT", &folder).env("CARGO_TARGET_DIR", folder.join("target"));
     ensure!(install.status()?.success(), "cargo install failed");
 
     let _turn = in_turn();

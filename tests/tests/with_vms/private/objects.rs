@@ -71,29 +71,3 @@ fn check_recovery_of_pool_state(pool: &Pool) -> Result<()> {
     let watch = RouterWatch::start(&switch(pool)?, "guests0", [10, 7, 0, 251].into())?;
     wait_for(PATIENCE, "the router answers", || Ok(!watch.answers().once.is_empty()))
 }
-
-#[test]
-#[ignore = "needs the programs of 0.3: `cargo xtask test --long`"]
-fn a_process_of_release_0_3_gets_a_firewall_only_after_a_migration() -> Result<()> {
-    let _turn = in_turn();
-    let pool = crate::availability::maintenance::released_pool()?;
-    pool.connect_guests()?;
-    pool.run("net create lan --bridge guest0 --subnet 10.7.0.0/24")?;
-    start_probe(&pool, "h1", "--net lan")?;
-    for command in
-        ["net create back --private", "vm set web --nic lan,guard=off", "vm set web --firewall any"]
-    {
-        fails_with(&pool, command, "LEVEL_TOO_LOW")?;
-    }
-    pool.hosts().iter().try_for_each(|host| host.restart_daemon_as(&tests::Binaries::build()?.poold))?;
-    wait_output(&pool, "pool status", r#""feature_level":7"#, true)?;
-    pool.run("firewall create mute --out icmp --selector app=mute")?;
-    wait_for(PATIENCE, "the host reports the old process", || {
-        pool.run("vm set web --nic lan,rate=none")?;
-        Ok(run(&pool, "vm set web --nic lan,rate=1GiB").is_err())
-    })?;
-    fails_with(&pool, "vm label web app=mute", "PROCESS_TOO_OLD")?;
-    pool.run("vm migrate web --to h2")?;
-    pool.run("vm label web app=mute")?;
-    wait_output(&pool, "vm show web", "firewall-out", true)
-}

@@ -45,9 +45,7 @@ fn both_firmwares_start_a_loader_with_every_disk_model() -> Result<()> {
 
 /// Imports the firmware image `newer` with the command from the manual.
 fn import_keys_of_2023(pool: &Pool) -> Result<()> {
-    let manual = std::fs::read_to_string(tests::binaries::workspace_dir().join("docs/install.md"))?;
-    let line =
-        manual.lines().find(|it| it.starts_with("virt-fw-vars ")).context("the manual has no command")?;
+    let line = tests::examples::command("docs/install.md", "virt-fw-vars ")?;
     skip::check_tools("virtualenv")?;
     let script = format!("virtualenv -q venv; venv/bin/pip -q install virt-firmware==26.10; venv/bin/{line}");
     output::run(Command::new("sh").args(["-ec", &script]).current_dir(pool.dir()), BOOT_PATIENCE)?.ok()?;

@@ -120,11 +120,7 @@ fn a_vm_from_a_template_gets_its_disks_password_and_host() -> Result<()> {
 #[test]
 fn new_disks_are_created_once_or_not_at_all() -> Result<()> {
     let _turn = in_turn();
-    [6, 7].into_iter().try_for_each(create_new_disks)
-}
-
-fn create_new_disks(level: u32) -> Result<()> {
-    let pool = Pool::builder().hosts(1).feature_level(level).start()?;
+    let pool = Pool::builder().hosts(1).start()?;
     pool.create_volume("db-disk1", "1MiB", 1)?;
     Runtime::new()?.block_on(async {
         let mut vms =
@@ -147,10 +143,6 @@ fn create_new_disks(level: u32) -> Result<()> {
         assert_eq!(pool.items(&["volume", "list"])?.len(), 3);
 
         let set = |sizes| SetVmRequest { meta: Some(meta("set")), ..rename(sizes) };
-        // This stands for a request that was interrupted after its first disk. From level 7, an ID has only one content.
-        if level == 6 {
-            vms.set(set(vec![MIB])).await?;
-        }
         for _ in 0..2 {
             assert_eq!(
                 vms.set(set(vec![MIB, 2 * MIB])).await?.get_ref().disks[3..],
@@ -162,31 +154,6 @@ fn create_new_disks(level: u32) -> Result<()> {
         assert_eq!(pool.run("volume show sql-disk4")?["size_bytes"], 2 * MIB);
         pool.run("vm delete sql --disks")?;
         assert_eq!(pool.items(&["volume", "list"])?.len(), 1);
-        Ok(())
-    })
-}
-
-#[test]
-#[ignore = "starts a pool only for refusals: `cargo xtask test --long`"]
-fn a_pool_with_older_hosts_refuses_each_option() -> Result<()> {
-    let _turn = in_turn();
-    let pool = Pool::builder().hosts(1).feature_level(5).start()?;
-    import_template(&pool)?;
-    Runtime::new()?.block_on(async {
-        let channel = api::connect(&pool.admin_config().to_string_lossy()).await?.remove(0);
-        let (mut vms, mut templates) =
-            (VmServiceClient::new(channel.clone()), TemplateServiceClient::new(channel));
-        let mut refusals = vec![vms.create(db(vec![MIB])).await.unwrap_err()];
-        vms.create(db(Vec::new())).await?;
-        refusals.push(vms.set(add_disks("db", vec![MIB])).await.unwrap_err());
-        for request in [
-            CreateVmFromTemplateRequest { password: PASSWORD.into(), ..web() },
-            CreateVmFromTemplateRequest { host: "h1".into(), ..web() },
-            CreateVmFromTemplateRequest { new_disk_bytes: vec![MIB], ..web() },
-        ] {
-            refusals.push(templates.create_vm(request).await.unwrap_err());
-        }
-        assert!(refusals.iter().all(|it| it.message().contains("needs feature level 6")), "{refusals:?}");
         Ok(())
     })
 }

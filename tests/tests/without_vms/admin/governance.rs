@@ -16,12 +16,12 @@ fn level(pool: &Pool) -> Result<u64> {
 #[test]
 fn a_pool_is_upgraded_host_by_host_and_then_gets_another_authority() -> Result<()> {
     let _turn = in_turn();
-    // Limit the daemons to feature level 4, to simulate an older release.
-    let pool = Pool::builder().timing(Timing::Fast).feature_level(4).start()?;
+    // Limit the daemons to feature level 7, to simulate the previous release.
+    let pool = Pool::builder().timing(Timing::Fast).feature_level(7).start()?;
     let volume = ["volume", "create", "old", "--size", "1MiB"];
     pool.json(&volume)?;
     for host in pool.hosts() {
-        assert_eq!(level(&pool)?, 4, "{} is behind", host.name());
+        assert_eq!(level(&pool)?, 7, "{} is behind", host.name());
         let path = host.data_dir().join("poold.toml");
         let config = fs::read_to_string(&path)?;
         let upgraded: Vec<&str> =
@@ -32,10 +32,10 @@ fn a_pool_is_upgraded_host_by_host_and_then_gets_another_authority() -> Result<(
         wait_for(SOON, "the host has told its level", || {
             let hosts = pool.json(&["upgrade", "status"])?["hosts"].clone();
             let told = hosts.as_array().and_then(|all| all.iter().find(|it| it["host"] == host.name()));
-            Ok(told.is_some_and(|told| told["feature_level"] == 7))
+            Ok(told.is_some_and(|told| told["feature_level"] == 8))
         })?;
     }
-    wait_for(SOON, "the level is raised", || Ok(level(&pool)? == 7))?;
+    wait_for(SOON, "the level is raised", || Ok(level(&pool)? == 8))?;
     let token = ["user", "token", "create", "admin", "--role", "viewer", "-o", "json"];
     let made = pool.poolctl(&token)?.ok()?.json()?;
     settings(&pool)?;
@@ -47,7 +47,7 @@ fn a_pool_is_upgraded_host_by_host_and_then_gets_another_authority() -> Result<(
     let path = last.data_dir().join("poold.toml");
     let config = fs::read_to_string(&path)?;
     let data = last.data_dir().to_string_lossy().into_owned();
-    for (held, code, told) in [(4, 4, "feature level 7"), (3, 2, "install version 0.1")] {
+    for (held, code, told) in [(7, 4, "feature level 8"), (6, 2, "with poold 0.4")] {
         last.configure("feature_level_max", held)?;
         let refused = pool.poold_at(2, &["serve", "--data", &data])?.expect_code(code)?;
         assert!(refused.stderr.contains(told), "{}", refused.stderr);

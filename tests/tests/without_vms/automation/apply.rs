@@ -138,18 +138,6 @@ fn mistakes_are_found_before_the_first_change_and_a_failed_run_can_be_repeated()
 }
 
 #[test]
-fn settings_that_older_hosts_would_drop_are_refused() -> Result<()> {
-    let _turn = in_turn();
-    let pool = Pool::builder().hosts(1).timing(Timing::Fast).feature_level(5).start()?;
-    for setting in
-        ["labels: {a: b}", "protected: true", "disk_size: 1GiB", "pc: {tpm: on}", "cpu_level: x86-64-v2"]
-    {
-        refused(&pool, &format!("{{{VM}, name: a, {setting}}}"), "", (4, "needs feature level 6"))?;
-    }
-    converges(&pool, &format!("{{{VM}, name: a, labels: {{}}, machine: builtin}}"), "").map(drop)
-}
-
-#[test]
 fn changed_user_data_of_the_same_length_gives_a_warning() -> Result<()> {
     let _turn = in_turn();
     let pool = Pool::builder().hosts(1).timing(Timing::Fast).start()?;

@@ -3,8 +3,7 @@
 //! ```text
 //!  "vmstate" │ u8 version │ content      4: by position (see version_4)      5: MessagePack, fields by name
 //! ```
-//! Source and target agree on the newest version that both support before the first page is sent. These rules let
-//! different releases read each other's version 5:
+//! Only version 5 is written. These rules let different releases read each other's version 5:
 //!
 //! - A field or device type is never renamed, removed, or given another type or meaning.
 //! - A new field has a default that matches machines without the feature, and is omitted when it has that value. An
@@ -34,52 +33,19 @@ pub const STATE_BYTES_MAX: usize = 7 << 20;
 /// Maximum number of unknown fields that an error message names.
 const UNKNOWN_NAMED_MAX: usize = 3;
 
-/// The state format versions that this release reads and writes. Versions 1 to 3 were never released.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum StateVersion {
-    /// The state's fields are encoded by position, without names. Release 0.1 supports only this version.
-    V4,
-    /// MessagePack encoding with named fields.
-    V5,
-}
-
-impl StateVersion {
-    const OLDEST: Self = Self::V4;
-
-    /// The newest version of the saved VM state format.
-    pub const NEWEST: Self = Self::V5;
-
-    /// Returns the format's version number, which an encoded VM state stores in the byte after its magic.
-    #[must_use]
-    pub fn number(self) -> u8 {
-        match self {
-            Self::V4 => 4,
-            Self::V5 => 5,
-        }
-    }
-
-    fn of_number(version: u8) -> Result<Self, StateError> {
-        let known = [Self::V4, Self::V5].into_iter().find(|known| known.number() == version);
-        known.ok_or(StateError::Version {
-            version,
-            oldest: Self::OLDEST.number(),
-            newest: Self::NEWEST.number(),
-        })
-    }
-}
+/// The version that this release writes, and the oldest that it reads.
+const VERSION: u8 = 5;
+const VERSION_MIN: u8 = 4;
 
 impl MachineState {
-    /// Serialises the state in the given format version.
+    /// Serialises the state.
     ///
     /// # Errors
-    /// The state exceeds the size limit, or the version can't represent a feature of the machine.
-    pub fn encode(&self, version: StateVersion) -> Result<Vec<u8>, StateError> {
+    /// The state exceeds the size limit.
+    pub fn encode(&self) -> Result<Vec<u8>, StateError> {
         let mut bytes = MAGIC.to_vec();
-        bytes.push(version.number());
-        let bytes = match version {
-            StateVersion::V4 => version_4::write(self, bytes)?,
-            StateVersion::V5 => write_named(self, bytes)?,
-        };
+        bytes.push(VERSION);
+        let bytes = write_named(self, bytes)?;
         check_size(&bytes)?;
         Ok(bytes)
     }
@@ -92,9 +58,10 @@ impl MachineState {
         check_size(bytes)?;
         let state = bytes.strip_prefix(MAGIC).and_then(<[u8]>::split_first);
         let (&version, content) = state.ok_or_else(|| StateError::decode("it is not a VM state"))?;
-        match StateVersion::of_number(version)? {
-            StateVersion::V4 => version_4::read(content),
-            StateVersion::V5 => read_named(content),
+        match version {
+            VERSION_MIN => version_4::read(content),
+            VERSION => read_named(content),
+            _ => Err(StateError::Version { version, oldest: VERSION_MIN, newest: VERSION }),
         }
     }
 }

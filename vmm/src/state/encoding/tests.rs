@@ -13,16 +13,15 @@ const VERSION_4: &[u8] = include_bytes!("../promised/version-4.state");
 const VERSION_5: &[u8] = include_bytes!("../promised/version-5.state");
 
 #[test]
-fn what_the_first_release_wrote_is_read_and_written_byte_for_byte() {
+fn what_the_first_release_wrote_is_read() {
     let state = MachineState::decode(VERSION_4).unwrap();
     assert_eq!((state.vcpus.len(), state.devices.len()), (1, 3));
-    assert!(state.encode(StateVersion::V4).unwrap() == VERSION_4);
 }
 
 #[test]
 fn names_say_the_same_as_positions() {
     let state = MachineState::decode(VERSION_4).unwrap();
-    let written = state.encode(StateVersion::V5).unwrap();
+    let written = state.encode().unwrap();
     if written != VERSION_5 {
         let path = std::env::temp_dir().join("version-5.state");
         std::fs::write(&path, written).unwrap();
@@ -31,8 +30,6 @@ fn names_say_the_same_as_positions() {
             path.display()
         );
     }
-    let named = MachineState::decode(VERSION_5).unwrap();
-    assert!(named.encode(StateVersion::V4).unwrap() == VERSION_4);
 }
 
 /// Decodes the version 5 sample after modifying it as a later release might.
@@ -84,26 +81,21 @@ fn what_a_later_release_has_added_is_refused_by_its_name() {
 }
 
 #[test]
-fn a_field_that_is_missing_has_its_default_and_an_older_version_has_no_room_for_another_value() {
+fn a_field_that_is_missing_has_its_default() {
     assert_eq!(MachineState::decode(VERSION_5).unwrap().machine_version, MachineVersion::FIRST);
     let later = changed(|state| add(state, "machine_version", 7.into())).unwrap();
     assert_eq!(later.machine_version, MachineVersion(7));
-    let again = MachineState::decode(&later.encode(StateVersion::V5).unwrap()).unwrap();
+    let again = MachineState::decode(&later.encode().unwrap()).unwrap();
     assert_eq!(again.machine_version, MachineVersion(7));
-    let Err(error @ StateError::TooOld { .. }) = later.encode(StateVersion::V4) else {
-        panic!("it was written")
-    };
-    assert!(error.to_string().contains("machine version 7"), "{error}");
 }
 
 #[test]
-fn the_guests_addresses_move_with_it_where_a_release_has_room_for_them() {
+fn the_guests_addresses_move_with_it() {
     let mut state = MachineState::decode(VERSION_5).unwrap();
     let addresses = vec!["192.168.7.20".parse().unwrap(), "2001:db8::7".parse().unwrap()];
     state.heard = vec![GuestAddresses { mac: MacAddress([10, 0, 0, 0, 0, 7]), addresses }];
-    let named = MachineState::decode(&state.encode(StateVersion::V5).unwrap()).unwrap();
+    let named = MachineState::decode(&state.encode().unwrap()).unwrap();
     assert_eq!(named.heard, state.heard);
-    assert!(state.encode(StateVersion::V4).unwrap() == VERSION_4);
 }
 
 #[test]
@@ -171,6 +163,6 @@ fn the_largest_console_fits() {
     std::io::Write::write_all(&mut ring, &vec![0xff; types::limits::CONSOLE_RING_BYTES]).unwrap();
     let console: ConsoleHistory = ring.history();
     let state = MachineState { console, ..MachineState::decode(VERSION_4).unwrap() };
-    let sizes = [StateVersion::V4, StateVersion::V5].map(|version| state.encode(version).unwrap().len());
-    assert!(sizes[1] - sizes[0] < 4096, "{sizes:?}");
+    let size = state.encode().unwrap().len();
+    assert!(size < VERSION_5.len() + types::limits::CONSOLE_RING_BYTES + 4096, "{size}");
 }

@@ -8,12 +8,12 @@ use super::report::{Goal, Pair, Row};
 use super::servers::{cpu_of, written_by};
 use crate::bench::Environment;
 use crate::build;
-use ::tests::{Binaries, Pool, pool_disks, wait::wait_for};
+use ::tests::{Binaries, Pool, pool_disks};
 use anyhow::{Context, Result};
 use std::fs;
 use std::path::Path;
 use std::process::Command;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// The client's figures, and the daemon's cost.
 #[derive(Debug, Clone, Copy)]
@@ -171,35 +171,4 @@ pub(super) fn steady_state(environment: &Environment, options: &Options) -> Resu
         }
     }
     Ok(rows)
-}
-
-/// Overwrites a disk until the release refuses writes, upgrades the daemon, and overwrites more.
-pub(super) fn wedged(environment: &Environment, options: &Options, released: &Path) -> Result<Row> {
-    let ours = Binaries::in_dir(&build::programs(environment.profile())?)?;
-    let pool =
-        Pool::builder().hosts(1).data_root(&options.dir).binaries(Binaries::in_dir(released)?).start()?;
-    let mib = add_disk(&pool, options, "h1", options.mib)? * options.fill / 100;
-    pool.json(&["disk", "remove", "h1"])?;
-    let (target, bytes) = (export(&pool, mib)?, mib << 20);
-    fio::fill(&target, bytes)?;
-    let accepts_writes = || fio::overwrite(&target, bytes, 4096).is_ok();
-    let mut attempts = 0..20;
-    while wait_for(Duration::from_secs(30), "space", || Ok(accepts_writes())).is_ok() {
-        attempts.next().context("the release's disk does not stay full; raise --fill")?;
-        let error = fio::overwrite(&target, bytes, 3 * bytes)
-            .err()
-            .context("the release's disk does not fill; raise --fill")?;
-        println!("the release: {}", error.to_string().lines().next().unwrap_or_default());
-    }
-    let begun = Instant::now();
-    pool.host(0).restart_daemon_as(&ours.poold)?;
-    wait_for(Duration::from_secs(300), "the upgraded store accepts writes", || Ok(accepts_writes()))?;
-    let row = Row::new("first write after the upgrade of a full disk", "s", "allowed").at_most(
-        begun.elapsed().as_secs_f64(),
-        60.0,
-        1.0,
-    );
-    overwrite(&pool, &target, bytes, bytes / 8)?;
-    println!("  {}", pool.json(&["volume", "scrub", "bench"])?["last_scrub"]);
-    Ok(row)
 }

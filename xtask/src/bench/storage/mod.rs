@@ -123,8 +123,6 @@ enum Job {
     Threads,
     /// Latency of a light writer beside a sequential one
     Fairness,
-    /// The upgrade of a disk that overwrites have filled under --released; runs only if named
-    Wedged,
     RandomWrite,
     /// Writes that are not aligned to block boundaries
     Unaligned,
@@ -211,13 +209,6 @@ pub fn run(options: &Options, environment: &Environment) -> Result<()> {
         });
     }
     rows.extend(scenarios::run(environment, options, wants)?);
-    if options.only.contains(&Job::Wedged) {
-        rows.push(aged::wedged(
-            environment,
-            options,
-            options.released.as_deref().context("the job `wedged` needs --released")?,
-        )?);
-    }
     if wants(&Job::Crowded) {
         rows.extend(engine::crowded(&build::example(profile, "crowded_store")?, &dir)?);
     }

@@ -10,7 +10,6 @@ use crate::{
     batch,
     cells::timestamp,
     client::{call, new_meta},
-    commands::admin::upgrade::require_level,
     config::{Config, NewFile},
     failure::{Exit, Failure},
     output::Object,
@@ -20,7 +19,6 @@ use crate::{
 use clap::{Subcommand, ValueHint};
 use password::PasswordArguments;
 pub use password::{read as read_password, read_file as read_password_file};
-use proto::Feature;
 use proto::v1::{
     self, CreateUserRequest, DeleteUserRequest, ListUsersRequest, RenewRequest, RotateUserRequest,
     SetUserRoleRequest, UserCertificate, WhoAmIRequest, user_service_client::UserServiceClient,
@@ -106,12 +104,11 @@ pub enum UserCommand {
 pub async fn run(command: UserCommand, session: &mut Session) -> Result<(), Failure> {
     match command {
         UserCommand::Create { name, role, scope, out, password_file } => {
-            let selector = scope.check(session).await?.unwrap_or_default();
+            let selector = scope.selector.unwrap_or_default();
             let mut request =
                 CreateUserRequest { name, role: reference::word(role), selector, ..Default::default() };
             if let Some(path) = password_file {
                 request.password = read_password_file(&path).await?;
-                require_level(session, Feature::Logins, "--password-file").await?;
             }
             create(request, out.as_deref(), session).await
         }
@@ -127,7 +124,7 @@ pub async fn run(command: UserCommand, session: &mut Session) -> Result<(), Fail
             session.output.list(list.revision, &list.users)
         }
         UserCommand::Role { name, role, scope, no_selector } => {
-            let selector = scope.check(session).await?.or(no_selector.then(String::new));
+            let selector = scope.selector.or(no_selector.then(String::new));
             let request =
                 SetUserRoleRequest { meta: new_meta(), name, role: reference::word(role), selector };
             let user = call!(session.client, UserServiceClient, set_role, request).await?;

@@ -5,7 +5,6 @@ use crate::{
     batch,
     cells::timestamp,
     client::{call, new_meta},
-    commands::admin::upgrade::require_level,
     config::{Config, NewFile},
     failure::{Exit, Failure},
     output::{Object, hint},
@@ -14,7 +13,7 @@ use crate::{
 };
 use clap::{Subcommand, ValueEnum, ValueHint};
 use proto::{
-    Feature, TokenId,
+    TokenId,
     v1::{
         self, AccessToken, CreateAccessTokenRequest, Grant, ListAccessTokensRequest,
         RevokeAccessTokenRequest, user_service_client::UserServiceClient,
@@ -80,7 +79,7 @@ pub enum UserTokenCommand {
 pub async fn run(command: UserTokenCommand, session: &mut Session) -> Result<(), Failure> {
     match command {
         UserTokenCommand::Create { user, role, scope, ttl, restricted, out } => {
-            let selector = scope.check(session).await?.unwrap_or_default();
+            let selector = scope.selector.unwrap_or_default();
             let role = reference::word(role);
             // Create the output file before the token, so that a bad path fails before a token is issued.
             let file = out.as_deref().map(|out| NewFile::create(out)?.reserve_space()).transpose()?;
@@ -92,9 +91,6 @@ pub async fn run(command: UserTokenCommand, session: &mut Session) -> Result<(),
                 restricted,
                 selector,
             };
-            if restricted {
-                require_level(session, Feature::TokenOrigins, "--restricted").await?;
-            }
             let made = call!(session.client, UserServiceClient, create_token, request).await?;
             match out.zip(file) {
                 Some((out, file)) => {
@@ -121,9 +117,6 @@ pub async fn run(command: UserTokenCommand, session: &mut Session) -> Result<(),
             session.output.list(list.revision, &list.tokens)
         }
         UserTokenCommand::Revoke { ids, cascade } => {
-            if cascade {
-                require_level(session, Feature::TokenOrigins, "--cascade").await?;
-            }
             let each = async |session: &mut Session, id: TokenId| {
                 revoke(RevokeAccessTokenRequest { meta: new_meta(), id: id.0, cascade }, session).await
             };
@@ -155,11 +148,7 @@ async fn revoke(request: RevokeAccessTokenRequest, session: &mut Session) -> Res
     let token = AccessToken { id: id.0, state: "revoked".to_owned(), ..AccessToken::default() };
     let revocation = Revocation { token, revoked: answer.revoked, remaining: answer.remaining };
     session.output.changed(&revocation, &lines.join("\n"))?;
-    if !answer.tracked {
-        hint(
-            "this pool does not record what tokens create before feature level 6; see `poolctl event audit`",
-        );
-    } else if can_cascade {
+    if can_cascade {
         hint(&format!("to revoke what was created with it, too: poolctl user token revoke {id} --cascade"));
     }
     if cascade && left > 0 {

@@ -7,7 +7,6 @@ use super::{
 use crate::commands::apply::{
     current::Current, input::Input, plan, render, schema::Kind, settings::Settings, step::Action,
 };
-use proto::Feature;
 use serde_json::{Value, json};
 use std::fs;
 
@@ -78,8 +77,7 @@ fn the_rendered_file_has_the_same_settings_and_no_secret() {
 
 #[test]
 fn dependencies_start_in_an_earlier_phase() {
-    let mut current = Current::default();
-    current.pool.feature_level = Feature::GuestNetworks.level();
+    let current = Current::default();
     let steps = plan::make(shop().manifests, &current, None, None).unwrap();
     let [.., db, app] = &steps[..] else { panic!("{steps:?}") };
     assert_eq!((&*db.name, &*app.name, db.action), ("shop-db", "shop-app", Action::Start));

@@ -89,7 +89,6 @@ impl Planner<'_> {
         }?;
         self.check_references(manifest, &before)?;
         let mut step = Step::between(existing.map(|_| before), manifest, phase);
-        rules::feature_level(manifest, &step, current.pool.feature_level)?;
         effects::predict(manifest, &mut step, current, booted)?;
         // A restart waits for the dependencies, unless another container may need a port or a volume that it releases.
         if manifest.depth() > 0

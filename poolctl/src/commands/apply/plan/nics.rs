@@ -6,7 +6,6 @@ use crate::commands::apply::{
     schema::Kind,
     settings::{Nic, NicSettings, Settings},
 };
-use proto::Feature;
 
 pub fn complete(manifest: &mut Manifest, before: &Settings, current: &Current) {
     if !manifest.settings.has("nics") {
@@ -15,11 +14,6 @@ pub fn complete(manifest: &mut Manifest, before: &Settings, current: &Current) {
     let (present, mut completed) = (before.nic_settings(), Vec::new());
     let identities = with_present_macs(manifest.settings.nics(), before.nics());
     for (nic, mut wanted) in identities.into_iter().zip(manifest.settings.nic_settings()) {
-        if current.pool.feature_level < Feature::GuestNetworks.level()
-            && !std::mem::take(&mut wanted.ip).is_empty()
-        {
-            manifest.warn("nics", "`ip` is ignored until all hosts are upgraded");
-        }
         if let Some(network) =
             current.settings(Kind::Network, &nic.network).filter(|_| manifest.service.is_some())
         {

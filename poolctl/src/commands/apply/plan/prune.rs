@@ -10,15 +10,15 @@ use crate::{
     },
     failure::{Exit, Failure},
 };
-use proto::{Feature, labels::Selector, v1};
+use proto::{labels::Selector, v1};
 use std::{
     cmp::Reverse,
     collections::{BTreeMap, BTreeSet},
 };
 
-/// Returns whether a volume holds a template, saved memory or firmware. Release 0.2 reports no `content`.
+/// Returns whether a volume holds a template, saved memory or firmware.
 pub fn is_internal(volume: &v1::Volume) -> bool {
-    !matches!(&*volume.content, "" | "data") || volume.owner.starts_with("template ")
+    volume.content != "data"
 }
 
 /// Returns whether a VM has the name that the pool gives to a test restore, which it deletes itself.
@@ -103,8 +103,7 @@ pub fn steps(
                         .map(|vm| format!("it was a disk of vm {} until this run", vm.name))
                 });
             let Some(cause) = cause else {
-                let is_recoverable =
-                    volume.is_some() && current.pool.feature_level >= Feature::SafePruning.level();
+                let is_recoverable = volume.is_some();
                 errors.extend(running.map(not_stopped));
                 deleted.insert(object);
                 steps.push(Step { is_recoverable, ..step });

@@ -6,13 +6,12 @@ use crate::{
     commands::apply::{
         current::Current,
         manifest::Manifest,
-        schema::{Kind, short},
-        settings::{Settings, list_edits, show},
-        step::{Action, Step},
+        schema::short,
+        settings::{Settings, show},
     },
     failure::{Exit, Failure},
 };
-use proto::{ByteCount, Feature, labels::Labels, limits::VOLUME_BYTES_MIN};
+use proto::{ByteCount, labels::Labels, limits::VOLUME_BYTES_MIN};
 use serde_json::json;
 use std::collections::BTreeSet;
 
@@ -38,38 +37,6 @@ pub fn scope(manifest: &mut Manifest, scope: &Labels) -> Result<(), Failure> {
     }
     manifest.settings.set("labels", labels);
     Ok(())
-}
-
-/// Refuses the settings that a host of an older release would drop without an error.
-pub fn feature_level(manifest: &Manifest, step: &Step, level: u32) -> Result<(), Failure> {
-    let (wanted, is_new) = (&manifest.settings, step.action == Action::Create);
-    // A NIC that is removed and appended again would lose its addresses.
-    let moves_nic = || {
-        list_edits(&step.current.nics(), &wanted.nics())
-            .1
-            .iter()
-            .any(|it| step.current.macs().contains(&it.mac))
-    };
-    let feature = |key: &str| match key {
-        _ if manifest.kind == Kind::BackupPlan => Feature::Backups,
-        _ if manifest.kind == Kind::Firewall => Feature::GuestNetworks,
-        "nics" if wanted.nic_settings().iter().any(|nic| !nic.options.is_empty()) => Feature::GuestNetworks,
-        "container.secrets" if wanted.names(key).iter().any(|it| it.contains(':')) => {
-            Feature::ContainerApplications
-        }
-        "machine" if wanted.text(key) != "q35" => Feature::Base,
-        "disk_size_bytes" if is_new && !wanted.has("template") => Feature::Q35,
-        "seed.ssh_keys" if !is_new => Feature::GuestSettings,
-        "nics" if moves_nic() => Feature::GuestSettings,
-        _ => manifest.kind.rule(key).map_or(Feature::Base, |rule| rule.feature),
-    };
-    let mut levels =
-        step.changed().into_iter().chain(is_new.then_some("kind")).map(|key| (key, feature(key).level()));
-    let Some((key, needed)) = levels.find(|(_, needed)| level < *needed) else { return Ok(()) };
-    let cause = format!("`{key}` needs feature level {needed}, but the pool is at level {level}");
-    Err(manifest
-        .blocked(key, "LEVEL_TOO_LOW", cause)
-        .with_remedy("upgrade all hosts; `poolctl upgrade status` shows their versions"))
 }
 
 /// Takes over the present order of a list whose order has no meaning.

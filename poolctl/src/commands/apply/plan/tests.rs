@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::commands::apply::{current::vm_settings, input::Input, step::Effect};
-use proto::{Feature, v1};
+use proto::v1;
 use serde_json::json;
 
 fn pool(options: Option<v1::NicOptions>) -> Current {
@@ -16,7 +16,6 @@ fn pool(options: Option<v1::NicOptions>) -> Current {
     let mut vm = v1::Vm { name: "a".into(), host: "h1".into(), nics: nics.clone(), ..Default::default() };
     vm.spec.get_or_insert_default().nics = nics;
     let mut current = Current::default();
-    current.pool.feature_level = Feature::GuestNetworks.level();
     current.objects.insert((Kind::Vm, "a".into()), vm_settings(&vm));
     current.vms.insert("a".into(), vm);
     current
@@ -45,13 +44,6 @@ fn options_change_in_place_and_absent_ones_stay() {
         let text = format!("kind: Vm\nname: a\nnics: [{{network: back, {fields}}}]");
         assert_eq!(effects(&text, &current), expected.as_slice(), "{fields}");
     }
-}
-
-#[test]
-fn an_older_pool_ignores_the_address() {
-    let mut current = pool(None);
-    current.pool.feature_level -= 1;
-    assert_eq!(effects("kind: Vm\nname: a\nnics: [{network: back, ip: 10.8.0.9}]", &current), []);
 }
 
 #[test]

@@ -91,9 +91,6 @@ pub struct PlanNames {
 /// Runs a `poolctl backup plan` subcommand.
 pub async fn run(command: PlanCommand, session: &mut Session) -> Result<(), Failure> {
     let paused = matches!(command, PlanCommand::Pause(_));
-    if let PlanCommand::Create { settings, .. } | PlanCommand::Set { settings, .. } = &command {
-        settings.check_level(session).await?;
-    }
     match command {
         PlanCommand::Create { name, settings } => {
             let spec = Some(settings.apply(BackupPlanSpec::default())?);

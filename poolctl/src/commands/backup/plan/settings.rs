@@ -2,14 +2,11 @@
 
 use super::values::{self, Days};
 use crate::{
-    commands::admin::upgrade::require_level,
     failure::{Exit, Failure},
     reference,
-    session::Session,
 };
 use clap::Args;
 use proto::{
-    Feature,
     labels::Selector,
     v1::{BackupPlanSpec, BackupRetention},
 };
@@ -72,14 +69,6 @@ pub struct Settings {
 }
 
 impl Settings {
-    /// Refuses the settings that an older pool would ignore.
-    pub async fn check_level(&self, session: &mut Session) -> Result<(), Failure> {
-        if !self.everything && self.copy_to.is_none() {
-            return Ok(());
-        }
-        require_level(session, Feature::CompleteRestores, "--everything or --copy-to").await
-    }
-
     /// Returns `spec` with the given settings. A setting also clears those that it supersedes.
     pub fn apply(self, mut spec: BackupPlanSpec) -> Result<BackupPlanSpec, Failure> {
         let refuse = |option, cause, remedy| {

@@ -8,7 +8,6 @@ use crate::{
     batch,
     cells::{bytes, printable, timestamp, words},
     client::{call, new_meta},
-    commands::admin::upgrade::require_level,
     confirm::confirm,
     failure::{Exit, Failure},
     output::{Object, warning},
@@ -18,7 +17,7 @@ use crate::{
 };
 use clap::{ArgGroup, Subcommand, ValueHint, builder::NonEmptyStringValueParser};
 use proto::{
-    BackupTargetId, ByteCount, Feature,
+    BackupTargetId, ByteCount,
     units::rate,
     v1::{
         BackupTarget, BackupTargetRef, ListBackupTargetsRequest, SetBackupTargetRequest,
@@ -107,9 +106,6 @@ pub async fn run(command: TargetCommand, session: &mut Session) -> Result<(), Fa
         }
         TargetCommand::Set { target, bandwidth, credentials, folder, s3 } => {
             let credentials = credentials.as_deref().map(secrets::read_credentials).transpose()?;
-            if folder.is_some() || s3.is_some() {
-                require_level(session, Feature::CompleteRestores, "a new location").await?;
-            }
             let bytes_per_s_max = bandwidth.map(|rate| rate.0);
             let request = SetBackupTargetRequest {
                 meta: new_meta(),

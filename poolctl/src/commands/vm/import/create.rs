@@ -8,7 +8,6 @@ use super::{
 use crate::{
     client::{call, new_meta},
     commands::{
-        admin::upgrade::{has_level, require_level},
         vm::{pc::warn_of_notes, warn_of_macs},
         volume::{
             source::{DiskFile, PartSink, file_failure},
@@ -24,13 +23,10 @@ use ovf::{
     TakenNames,
     native::{WITHOUT_QEMU, files},
 };
-use proto::{
-    Feature,
-    v1::{
-        ImportVolumeHeader, ImportedVm, ListHostsRequest, ListVmsRequest, ListVolumesRequest, NewVms,
-        host_service_client::HostServiceClient, vm_service_client::VmServiceClient,
-        volume_service_client::VolumeServiceClient,
-    },
+use proto::v1::{
+    ImportVolumeHeader, ImportedVm, ListHostsRequest, ListVmsRequest, ListVolumesRequest, NewVms,
+    host_service_client::HostServiceClient, vm_service_client::VmServiceClient,
+    volume_service_client::VolumeServiceClient,
 };
 use std::collections::BTreeMap;
 
@@ -41,7 +37,7 @@ pub async fn at_once(
     session: &mut Session,
 ) -> Result<(), Failure> {
     let edited = VmPlan::read(&origin, arguments).await?;
-    check(&origin, arguments, session).await?;
+    check(&origin, arguments)?;
     if edited.is_none() && !matches!(origin.content, Content::Package(_)) && !has_qemu(session).await? {
         warning(WITHOUT_QEMU);
         origin.appliance.machines[0].use_builtin_machine();
@@ -83,13 +79,8 @@ async fn has_qemu(session: &Session) -> Result<bool, Failure> {
 }
 
 /// Validates the options before the disks are read, and prints what the import omits or assumes.
-pub async fn check(origin: &Origin, arguments: &ImportArguments, session: &Session) -> Result<(), Failure> {
-    plan::make(origin, arguments, &TakenNames::default(), true)?;
-    if arguments.warm || arguments.plan.is_some() || !matches!(origin.content, Content::Package(_)) {
-        require_level(session, Feature::WarmImports, &format!("import of {}", origin.path.display())).await?;
-    } else if arguments.keep_models {
-        require_level(session, Feature::Q35, "--keep-models").await?;
-    }
+pub fn check(origin: &Origin, arguments: &ImportArguments) -> Result<(), Failure> {
+    plan::make(origin, arguments, &TakenNames::default())?;
     origin.appliance.notes().iter().for_each(|note| warning(note));
     Ok(())
 }
@@ -108,7 +99,7 @@ pub async fn request(
         vms: vms.into_iter().map(|vm| vm.name).collect(),
         volumes: volumes.into_iter().map(|volume| volume.name).collect(),
     };
-    let plan = plan::make(origin, arguments, &taken, has_level(session, Feature::PcHardware).await?)?;
+    let plan = plan::make(origin, arguments, &taken)?;
     let mut named = plan.request(sizes.iter().copied());
     if let Some(edited) = edited {
         edited.apply(&mut named.vms[0]);

@@ -75,13 +75,7 @@ struct NicPlan {
 fn options<'a>(origin: &'a Origin, arguments: &'a ImportArguments) -> Options<'a> {
     // The disks of a warm import are empty at first, so they can't determine the machine.
     let keep_models = arguments.keep_models || arguments.warm;
-    Options {
-        file: &origin.path,
-        name: arguments.name.as_deref(),
-        nets: &arguments.nets,
-        keep_models,
-        has_virtio_scsi: true,
-    }
+    Options { file: &origin.path, name: arguments.name.as_deref(), nets: &arguments.nets, keep_models }
 }
 
 fn plan_with(origin: &Origin, options: Options<'_>, taken: &TakenNames) -> Result<Plan, Failure> {
@@ -101,15 +95,10 @@ fn provisional(origin: &Origin, arguments: &ImportArguments) -> Result<Plan, Fai
 }
 
 /// Plans an import. With `--plan`, the result is to be completed by [`VmPlan::apply`].
-pub fn make(
-    origin: &Origin,
-    arguments: &ImportArguments,
-    taken: &TakenNames,
-    has_virtio_scsi: bool,
-) -> Result<Plan, Failure> {
+pub fn make(origin: &Origin, arguments: &ImportArguments, taken: &TakenNames) -> Result<Plan, Failure> {
     match arguments.plan {
         Some(_) => provisional(origin, arguments),
-        None => plan_with(origin, Options { has_virtio_scsi, ..options(origin, arguments) }, taken),
+        None => plan_with(origin, options(origin, arguments), taken),
     }
 }
 
@@ -121,7 +110,7 @@ pub async fn print(
 ) -> Result<(), Failure> {
     let plan = provisional(&origin, arguments)?;
     let (mut missing, origin) = in_thread(move || Ok((origin.obstacles(), origin))).await?;
-    missing.extend(make(&origin, arguments, &TakenNames::default(), true).err());
+    missing.extend(make(&origin, arguments, &TakenNames::default()).err());
     let requests = plan.request(std::iter::repeat(0)).vms;
     for ((new, planned), machine) in
         requests.into_iter().zip(&plan.machines).zip(origin.appliance.in_start_order())

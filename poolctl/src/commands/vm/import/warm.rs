@@ -219,7 +219,7 @@ pub async fn copy(origin: Origin, arguments: &ImportArguments, session: &mut Ses
         .into_iter()
         .find(continues);
     if existing.is_none() {
-        create::check(&origin, arguments, session).await?;
+        create::check(&origin, arguments)?;
     }
     let source = in_thread(move || Source::open(origin, false)).await?;
     let vm = match existing {

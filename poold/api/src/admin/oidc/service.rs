@@ -11,7 +11,6 @@ use crate::{access, views};
 use openidconnect::url::form_urlencoded;
 use pool_state::Outcome;
 use pool_state::command::{OidcLogin, UserCommand};
-use pool_state::features::Feature;
 use pool_state::state::OidcSettings;
 use poold_core::auth::{Principal, require_user};
 use poold_core::clock::pool_ms;
@@ -139,7 +138,6 @@ impl OidcService for OidcApi {
     async fn set(&self, request: Request<v1::SetOidcRequest>) -> Answer<v1::Oidc> {
         let (principal, request) = (require_user(&request)?, request.into_inner());
         let state = self.context.read().await?;
-        views::found(state.check_feature(Feature::Logins))?;
         let new =
             Box::new(settings::parse(request.spec.unwrap_or_default(), state.settings.oidc.as_deref())?);
         self.bounded(Provider::discover(&self.context.proxy, &new)).await?;

@@ -71,7 +71,7 @@ fn next_steps(state: &PoolState, is_chosen: impl Fn(RunName) -> bool) -> Option<
         return (!steps.is_empty()).then_some(steps);
     }
     let steps = vms.into_iter().filter_map(|vm| {
-        let stop = VmCommand::StopVm { vm: vm.id, mode: StopMode::Force };
+        let stop = VmCommand::stop(vm.id, StopMode::Force);
         let Some(host) = vm.placement else {
             return Some(match vm.firmware_volume {
                 _ if vm.is_suspended() => stop,

@@ -1,7 +1,7 @@
 //! The tests of a host check that need no VM: self-inspection, clock offsets to the other hosts, and network paths in
 //! both directions.
 
-use super::run::{Run, answer, is_too_old, unanswered};
+use super::run::{Run, answer, unanswered};
 use futures::StreamExt as _;
 use pool_state::alerts::CLOCK_MS_MAX;
 use pool_state::state::{Host, HostState, NetworkFault};
@@ -33,8 +33,6 @@ pub struct InspectionSummary {
     pub is_isolated: bool,
     /// Peers with a broken network path from or to the checked host.
     pub unreachable: BTreeSet<HostId>,
-    /// Hosts that run an older release, possibly including the checked host.
-    pub old: BTreeSet<HostId>,
 }
 
 /// The offset of a host's clock from the clock of the host that coordinates the host check.
@@ -57,8 +55,7 @@ pub async fn run(run: &Run) -> InspectionSummary {
             inspection.findings
         }
         Err(status) => {
-            summary.is_isolated = !is_too_old(&status);
-            summary.old.extend(is_too_old(&status).then_some(run.host.id));
+            summary.is_isolated = true;
             vec![unanswered(&Topic::of("host", "KVM, buffers, disks, firewall"), &run.host, &status)]
         }
     };
@@ -77,7 +74,6 @@ pub async fn run(run: &Run) -> InspectionSummary {
         findings.into_iter().for_each(|finding| run.report(finding));
         summary.is_isolated |= found.is_isolated;
         summary.unreachable.extend(found.unreachable);
-        summary.old.extend(found.old);
     }
     summary
 }
@@ -153,7 +149,6 @@ async fn with_peer(
         (Err(status), _) => unanswered(&topic, &run.host, status),
         (_, Err(status)) => unanswered(&topic, peer, status),
     }];
-    summary.old.extend(theirs.is_err_and(|status| is_too_old(&status)).then_some(peer.id));
     for (from, to, measured) in [(&run.host, peer, out), (peer, &run.host, back)] {
         let topic = Topic::of("path", format!("{} to {}", from.name, to.name));
         let found = match measured {

@@ -10,7 +10,7 @@ use proto::v1::{CheckFinding, HostCheck, check_agent_service_client::CheckAgentS
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::{sync::mpsc, time::Instant};
-use tonic::{Code, Response, Status, transport::Channel};
+use tonic::{Response, Status, transport::Channel};
 
 /// Timeout for a call to a host during a host check; longer than any test that such a call makes the host run.
 const CALL_TIMEOUT: Duration = Duration::from_secs(7);
@@ -72,18 +72,9 @@ pub async fn answer<T>(call: impl Future<Output = Result<Response<T>, Status>>) 
     }
 }
 
-/// Returns whether a call failed because the host runs an older release.
-pub fn is_too_old(status: &Status) -> bool {
-    status.code() == Code::Unimplemented
-}
-
-/// Builds the host check finding for a test that `host` could not run, because it is too old or didn't answer.
+/// Builds the host check finding for a test that `host` could not run, because it didn't answer.
 pub fn unanswered(topic: &Topic, host: &Host, status: &Status) -> CheckFinding {
     let name = &host.name;
-    if is_too_old(status) {
-        let message = format!("host {name} runs an older version of poold, which lacks this test");
-        return topic.finding(Grade::Skipped, message, format!("upgrade poold on host {name}"));
-    }
     let remedy = format!(
         "check that poold is running on host {name}, and check the firewalls and MTU on the path to {}",
         host.address

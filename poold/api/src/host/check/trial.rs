@@ -5,7 +5,7 @@
 //! migration is still tested.
 
 use super::inspection::InspectionSummary;
-use super::run::{REPORT_IT, Run, is_too_old};
+use super::run::{REPORT_IT, Run};
 use super::watch::{self, GuestFailure};
 use crate::agent::spread_status;
 use pool_state::command::{CreateVm, ImageCommand, MigrationCommand, VmCommand};
@@ -130,8 +130,8 @@ async fn migrate_to_peers(run: &Run, vm: Option<VmId>, check: &'static str, summ
                 "a path between these hosts is broken",
                 "repair it first",
             ));
-        } else if migrate(run, vm, check, (&run.host, peer), summary).await {
-            migrate(run, vm, check, (peer, &run.host), summary).await;
+        } else if migrate(run, vm, check, (&run.host, peer)).await {
+            migrate(run, vm, check, (peer, &run.host)).await;
         }
     }
 }
@@ -167,11 +167,7 @@ async fn boot_linux(run: &Run, kernel: Kernel, summary: &InspectionSummary) -> O
         Kernel::OfHost => match own_kernel(run).await {
             Ok(file) => (file.path, None, file.data),
             Err(status) => {
-                let cause = if is_too_old(&status) {
-                    "the host runs an older version of poold"
-                } else {
-                    status.message()
-                };
+                let cause = status.message();
                 return skip(
                     &format!("the host's own kernel is not available: {cause}"),
                     "name one with --kernel",
@@ -285,7 +281,7 @@ async fn boot(
         let create = CreateVm { name: run.name.object(word), spec: spec.await? };
         let outcome = change(run, Command::Vm(VmCommand::CreateVm(Box::new(create)))).await?;
         let Outcome::Vm(vm) = outcome else { return Err(unexpected(outcome)) };
-        change(run, Command::Vm(VmCommand::StartVm { vm, host: Some(run.host.id) })).await?;
+        change(run, Command::Vm(VmCommand::start(vm, Some(run.host.id)))).await?;
         Ok(vm)
     };
     let late = |_| Err(Status::deadline_exceeded("the pool did not create the VM in time"));
@@ -307,18 +303,12 @@ async fn boot(
 
 /// Stops a VM that is no longer needed, so that it takes no CPU time from later tests. The cleanup retries if this fails.
 async fn stop(run: &Run, vm: VmId) {
-    let stop = run.context.report(Command::Vm(VmCommand::StopVm { vm, mode: StopMode::Force }));
+    let stop = run.context.report(Command::Vm(VmCommand::stop(vm, StopMode::Force)));
     let _ = timeout(run.time_left(), stop).await;
 }
 
 /// Migrates the test VM. Returns whether its guest runs on the target.
-async fn migrate(
-    run: &Run,
-    vm: VmId,
-    check: &'static str,
-    (from, to): (&Host, &Host),
-    summary: &InspectionSummary,
-) -> bool {
+async fn migrate(run: &Run, vm: VmId, check: &'static str, (from, to): (&Host, &Host)) -> bool {
     let topic = Topic::of(check, format!("{} to {}", from.name, to.name));
     let finding = match try_migration(run, vm, to, &topic).await {
         Ok(migration) => match watch::alive(run, vm, to.id, run.within.mul_f64(RESERVE_SHARE)).await {
@@ -326,7 +316,7 @@ async fn migrate(
             Ok(()) if check == Q35_MIGRATION => {
                 topic.passed("the guest resumed, and found its memory intact")
             }
-            Ok(()) => migrated(&topic, &migration, summary),
+            Ok(()) => migrated(&topic, &migration),
             Err(silence) => {
                 stop(run, vm).await;
                 silent(&topic, "the guest did not resume after the migration", silence, REPORT_IT)
@@ -413,16 +403,12 @@ async fn ended(run: &Run, id: MigrationId, deadline: Instant) -> Option<Migratio
     run.context.consensus.local().migrations.get(&id).cloned()
 }
 
-fn migrated(topic: &Topic, migration: &Migration, summary: &InspectionSummary) -> CheckFinding {
+fn migrated(topic: &Topic, migration: &Migration) -> CheckFinding {
     let Some(record) = migration.record.as_ref().filter(|record| record.memory_proved) else {
         return topic.finding(Grade::Failed, "the guest resumed, but its memory was not verified", REPORT_IT);
     };
-    // A migration source on an older release does not know to verify all memory of the host check's test VM, and
-    // verifies only as much as its poold.toml specifies.
-    let verified =
-        if summary.old.contains(&migration.source) { "at least a sample of memory" } else { "all memory" };
     let (total_ms, downtime_ms) = (record.total_ms, record.blackout_ms);
     topic.passed(format!(
-        "{total_ms:.0} ms, downtime {downtime_ms:.0} ms, {verified} verified, the guest resumed"
+        "{total_ms:.0} ms, downtime {downtime_ms:.0} ms, all memory verified, the guest resumed"
     ))
 }

@@ -14,7 +14,6 @@ use crate::{agent::Agents, certificates, rpc::pagination, views::progress};
 use pool_state::alerts::{AlertView, Condition, conditions, next};
 use pool_state::command::AlertCommand;
 use pool_state::explain::OwnerReports;
-use pool_state::features::Feature;
 use pool_state::state::{Alert, AlertKind};
 use pool_state::{Command, PoolState};
 use poold_core::auth::require_user;
@@ -248,7 +247,7 @@ async fn detect(context: &NodeContext, leader: &LeaderHandle, agents: &Agents, p
             false => OwnerReports::new(),
         };
         let (state, now_ms) = (consensus.local(), pool_ms());
-        let leads = consensus.may_accept() && state.has_feature(Feature::Alerts);
+        let leads = consensus.may_accept();
         let term = leads.then(|| consensus.term());
         if !seen.may_evaluate(term, now_ms) {
             continue;
@@ -317,7 +316,7 @@ async fn notify(context: &NodeContext, program: Option<&Program>) {
             continue;
         }
         let term = consensus.term();
-        let leads = consensus.may_accept() && state.has_feature(Feature::Alerts);
+        let leads = consensus.may_accept();
         let Some((key, alert)) = next_notification(&state).filter(|_| leads) else { continue };
         if !program.run(&state.settings.name, &view(&alert)).await {
             wait = RETRY;

@@ -9,7 +9,6 @@ use super::{mail, webhook};
 use crate::monitoring::alerts::{POLL_INTERVAL, no_quorum_notification};
 use pool_http::http_client::TIMEOUT;
 use pool_state::command::NotificationCommand::{BeginDelivery, EndDelivery, EndPartialDelivery};
-use pool_state::features::Feature;
 use pool_state::limits::TEXT_BYTES_MAX;
 use pool_state::state::{Alert, Channel, ChannelSettings, ChannelTransport, Delivery};
 use poold_core::{clock::pool_ms, context::NodeContext, polling};
@@ -133,14 +132,12 @@ impl Sender {
             self.delivered.clone_from(&delivery.id);
         }
         let problem = match failure {
-            Some(Undelivered { problem, is_partial: true })
-                if state.has_feature(Feature::PartialDeliveries) =>
-            {
+            Some(Undelivered { problem, is_partial: true }) => {
                 return context
                     .report(EndPartialDelivery { name, id: delivery.id.clone(), problem }.into())
                     .await;
             }
-            failure => failure.filter(|it| !it.is_partial).map(|it| it.problem),
+            failure => failure.map(|it| it.problem),
         };
         if problem.is_none() || problem != channel.problem {
             context.report(EndDelivery { name, id: delivery.id.clone(), problem }.into()).await;

@@ -1,18 +1,15 @@
 //! The gRPC service `RegistryService`. No response has a password.
 
 use crate::rpc::pagination;
-use pool_state::{PoolState, Rejection, rejection::ObjectKind};
+use pool_state::{Rejection, rejection::ObjectKind};
 use pool_state::{command::TemplateCommand, state::Registry};
 use poold_core::{auth::require_user, context::NodeContext, status::detailed};
 use poold_core::{convert::metadata::scope, status::found};
 use proto::backup::SecretText;
+use proto::labels::{Labels, format_pairs};
 use proto::v1::{
     self, AddRegistryRequest, DeleteRegistryRequest, ListRegistriesRequest, ListRegistriesResponse,
     registry_service_server::RegistryService,
-};
-use proto::{
-    Feature,
-    labels::{Labels, format_pairs},
 };
 use std::fmt::Display;
 use tonic::{Code, Request, Response, Status};
@@ -40,9 +37,8 @@ fn invalid(cause: impl Display) -> Status {
 }
 
 /// Parses the roles with which a login is shared.
-fn scopes(state: &PoolState, texts: &[String]) -> Result<Option<Vec<Labels>>, Status> {
+fn scopes(texts: &[String]) -> Result<Option<Vec<Labels>>, Status> {
     const SCOPES_MAX: usize = 64;
-    found(state.check_feature(Feature::ContainerApplications))?;
     match texts {
         [word] if word == "all" => Ok(None),
         [word] if word == "none" => Ok(Some(Vec::new())),
@@ -71,9 +67,9 @@ impl RegistryService for RegistryApi {
         pool_http::tls::check_ca(&ca_pem).map_err(invalid)?;
         let state = self.0.read().await?;
         let shared_with = match state.registries.get(&host) {
-            _ if !shared_with.is_empty() => scopes(&state, &shared_with)?,
+            _ if !shared_with.is_empty() => scopes(&shared_with)?,
             Some(known) => known.shared_with.clone(),
-            None => state.has_feature(Feature::ContainerApplications).then(Vec::new),
+            None => Some(Vec::new()),
         };
         let registry = Box::new(Registry {
             shared_with,
@@ -97,8 +93,7 @@ impl RegistryService for RegistryApi {
         let known = found(
             state.registries.get(&text).ok_or(Rejection::NotFound { kind: ObjectKind::Registry, text }),
         )?;
-        let registry =
-            Box::new(Registry { shared_with: scopes(&state, &request.shared_with)?, ..known.clone() });
+        let registry = Box::new(Registry { shared_with: scopes(&request.shared_with)?, ..known.clone() });
         let changed = view(&registry);
         self.0.change(&principal, request.meta, TemplateCommand::AddRegistry { registry }.into()).await?;
         Ok(Response::new(changed))

@@ -72,7 +72,6 @@ async fn complete(
 /// Adapts the VM of a native descriptor to what the pool can run.
 fn fit_to_pool(state: &PoolState, appliance: &mut Appliance) -> Result<(), Status> {
     for machine in appliance.machines.iter_mut().filter(|machine| machine.native.is_some()) {
-        found(state.check_feature(proto::Feature::WarmImports))?;
         if state.hosts.values().all(|host| host.qemu.version.is_empty()) {
             machine.use_builtin_machine();
             appliance.assumptions.push(WITHOUT_QEMU.to_owned());
@@ -152,7 +151,6 @@ fn plan(
         name: Some(name.as_str()).filter(|name| !name.is_empty()),
         nets: &nets,
         keep_models,
-        has_virtio_scsi: state.has_feature(proto::Feature::PcHardware),
     };
     Plan::new(appliance, options, &taken).map_err(|error| {
         refused(file, "choose a name, and a network for each one in the file", &error.to_string())

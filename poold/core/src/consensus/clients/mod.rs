@@ -128,7 +128,7 @@ impl HostClients {
     }
 
     /// Returns a host's address on the best link that works.
-    pub(super) fn address(&self, host: HostId) -> Result<String, ClientError> {
+    pub fn address(&self, host: HostId) -> Result<String, ClientError> {
         Ok(self.addresses(host, self.main_address(host)?).swap_remove(0))
     }
 

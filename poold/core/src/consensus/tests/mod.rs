@@ -5,6 +5,7 @@ mod healthy_leader;
 mod leases;
 mod memory_log;
 mod net;
+mod released;
 pub mod runtime;
 mod simulated;
 mod stores;

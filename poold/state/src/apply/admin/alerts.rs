@@ -1,6 +1,7 @@
 //! Stores the leader's alerts so that the next leader inherits them. The leader alone evaluates the alert rules; in
 //! the state machine, only notifications depend on alerts.
 
+use crate::state::EventCause;
 use crate::{
     apply::{Applied, Change, truncate_text},
     limits::ALERTS_MAX,
@@ -44,5 +45,8 @@ impl Change<'_> {
             false => format!("alert {word} is over"),
         };
         self.event(EventKind::Alert, alert.object.clone(), message);
+        if alert.kind == AlertKind::Outage {
+            self.note_cause(EventCause::Outage);
+        }
     }
 }

@@ -1,4 +1,4 @@
-//! Handler, feature and audit action of each administration command.
+//! Handler and audit action of each administration command.
 
 use crate::{
     apply::{
@@ -6,7 +6,6 @@ use crate::{
         audit::{Action, host, task},
     },
     command::{Govern, PoolCommand, UserCommand},
-    features::Feature,
     rejection::{ObjectKind, Rejection},
     state::PoolState,
 };
@@ -70,20 +69,6 @@ impl Change<'_> {
     }
 }
 
-/// Returns the pool feature that must be enabled for the command to be accepted.
-pub(crate) fn pool_feature(command: &PoolCommand) -> Feature {
-    match command {
-        PoolCommand::FailTask { .. } => Feature::NamedObstacles,
-        PoolCommand::StartAutomaticBalance => Feature::AutomaticBalance,
-        PoolCommand::ShutDown
-        | PoolCommand::StartUp
-        | PoolCommand::StopForShutdown { .. }
-        | PoolCommand::StartAfterShutdown { .. } => Feature::PoolShutdown,
-        PoolCommand::ShortenRecoveryTime { .. } => Feature::RecoveryTime,
-        _ => Feature::Base,
-    }
-}
-
 /// Returns the action and object for the audit log, or `None` if the command is not audited.
 pub(crate) fn describe_pool(state: &PoolState, command: &PoolCommand) -> Option<Action> {
     let pool = || format!("pool {}", state.settings.name);
@@ -100,23 +85,6 @@ pub(crate) fn describe_pool(state: &PoolState, command: &PoolCommand) -> Option<
         PoolCommand::CancelTask { task: id } => ("task.cancel", task(state, *id)),
         _ => return None,
     })
-}
-
-/// Returns the feature that the pool must have enabled before it accepts this user command.
-pub(crate) fn user_feature(command: &UserCommand) -> Feature {
-    match command {
-        UserCommand::UserCertificate { .. } => Feature::CertificateEnds,
-        UserCommand::AddSshKey { .. } | UserCommand::DeleteSshKey { .. } => Feature::SavedSshKeys,
-        UserCommand::SetPassword { .. }
-        | UserCommand::SetTotp { .. }
-        | UserCommand::OpenSession { .. }
-        | UserCommand::UseSession { .. } => Feature::Sessions,
-        UserCommand::CreateUserWithPassword { .. }
-        | UserCommand::ConfirmSession { .. }
-        | UserCommand::SetOidc { .. }
-        | UserCommand::OidcLogin(_) => Feature::Logins,
-        _ => Feature::Base,
-    }
 }
 
 /// Returns the action and object for the audit log, or `None` if the command is not audited.
@@ -140,15 +108,6 @@ pub(crate) fn describe_user(command: &UserCommand) -> Option<Action> {
         UserCommand::SetOidc { settings: None } => ("oidc.disable", "the OpenID provider".to_owned()),
         _ => return None,
     })
-}
-
-/// Returns the pool feature that introduced a `Govern` command.
-pub(crate) fn governance_feature(command: &Govern) -> Feature {
-    match command {
-        Govern::WarnOfExpiry { .. } => Feature::CertificateEnds,
-        Govern::RevokeWithGrants { .. } | Govern::RecordBackup => Feature::TokenOrigins,
-        _ => Feature::Base,
-    }
 }
 
 /// Returns the action and object for the audit log, or `None` if the command is not audited.

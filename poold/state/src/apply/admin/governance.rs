@@ -5,10 +5,10 @@
 //!  one CA ─────────────▶ new signs, old trusted ───────────────────▶ (ready) ─────────────────▶ one CA
 //! ```
 
+use crate::replay::OldRule;
 use crate::{
     apply::{Applied, Change, check_length, check_name, check_object_limit, check_range, find_mut},
     command::{Govern, NewCa, PoolChange, RemoveMode},
-    features::Feature,
     limits::{ACCESS_TOKEN_TTL_MS_MAX, ACCESS_TOKENS_MAX, PEM_BYTES_MAX, VERSION_BYTES_MAX},
     outcome::Outcome,
     rejection::{Field, GovernRejection, MetadataRejection, ObjectKind, Rejection, check_setting},
@@ -46,7 +46,7 @@ impl PoolState {
     pub fn hosts_with_old_certificate(&self) -> Vec<&Host> {
         let present = Some(self.settings.ca_hash());
         let counts =
-            |host: &&Host| host.state != HostState::Joining || !self.has_feature(Feature::IdleNewcomers);
+            |host: &&Host| host.state != HostState::Joining || self.replays(OldRule::BlockingNewcomers);
         self.members().filter(counts).filter(|host| host.shows_ca != present).collect()
     }
 }
@@ -135,8 +135,9 @@ impl Change<'_> {
         for host in left {
             self.remove_host(host, RemoveMode::Drained)?;
         }
-        self.state.settings.predates_pci |= present < Feature::PciBus.level();
+        self.state.settings.predates_pci |= self.state.replays(OldRule::NoPciBus);
         self.state.settings.feature_level = level;
+        self.state.derive_event_causes(present);
         self.pool_event(format!("every host supports feature level {level}: it is in force"));
         Ok(Outcome::Done)
     }
@@ -213,10 +214,7 @@ impl Change<'_> {
         let cert_pem = std::mem::replace(&mut settings.ca_cert_pem, ca.cert_pem.clone());
         settings.ca_key_pem.clone_from(&ca.key_pem);
         settings.old_ca = Some(OldCa { cert_pem, cross_pem: ca.cross_pem.clone() });
-        let action = self.state.wording(
-            "another certificate authority signs from now on,",
-            "certificate authority rotation started",
-        );
+        let action = "certificate authority rotation started";
         let message = format!("{action} by {}", self.principal);
         self.pool_event(message);
         Ok(Outcome::Done)
@@ -236,10 +234,7 @@ impl Change<'_> {
             return Err(GovernRejection::OldCertificate { host: host.name.clone() }.into());
         }
         self.state.settings.old_ca = None;
-        let action = self.state.wording(
-            "the old certificate authority is trusted no more,",
-            "certificate authority rotation finished",
-        );
+        let action = "certificate authority rotation finished";
         let message = format!("{action} by {}", self.principal);
         self.pool_event(message);
         Ok(Outcome::Done)

@@ -6,10 +6,10 @@
 //! Each grant lists all tokens that it goes back to, so deleting a link of the chain hides nothing, and an expired token can still be
 //! revoked with its grants. There is one grant for each access, and it is dropped with its object; this bounds the table.
 
+use crate::replay::OldRule;
 use crate::{
     apply::{Applied, Change},
     command::{BackupCommand, Command, Govern, PoolCommand, UserCommand, VmCommand, VolumeCommand},
-    features::Feature,
     outcome::Outcome,
     rejection::{ObjectKind, Rejection},
     scope::{covers, parse_principal},
@@ -95,7 +95,7 @@ impl Change<'_> {
     /// escape a cascading revocation.
     pub(crate) fn prepare_grant(&mut self, command: &Command) -> Result<Option<Grant>, Rejection> {
         let state = &*self.state;
-        if !state.has_feature(Feature::TokenOrigins) {
+        if state.replays(OldRule::UntrackedGrants) {
             return Ok(None);
         }
         let granted = match command {

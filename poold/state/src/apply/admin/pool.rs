@@ -1,5 +1,6 @@
 //! Pool creation, arming and disarming of HA, and the recovery hold that guards against false failure detection.
 
+use crate::state::EventCause;
 use crate::{
     apply::{Applied, Change, check_length, check_name},
     command::InitPool,
@@ -54,15 +55,12 @@ impl Change<'_> {
     }
 
     pub(crate) fn set_recovery_hold(&mut self) -> Applied {
-        let message = self.state.wording(
-            "recovery is halted: more than half of the hosts vanished at once",
-            "recovery is on hold: more than half of the hosts went down at once",
-        );
+        let message = "recovery is on hold: more than half of the hosts went down at once";
         self.change_recovery_hold(true, message)
     }
 
     pub(crate) fn ha_resume(&mut self) -> Applied {
-        let message = self.state.wording("recovery is permitted again", "the recovery hold was released");
+        let message = "the recovery hold was released";
         self.change_recovery_hold(false, message)
     }
 
@@ -92,6 +90,9 @@ impl Change<'_> {
             self.state.settings.ha_braked = recovery_on_hold;
             let object = format!("pool {}", self.state.settings.name);
             self.event(EventKind::PoolRecoveryHold, object, message.into());
+            if recovery_on_hold {
+                self.note_cause(EventCause::HoldSet);
+            }
         }
         Ok(Outcome::Done)
     }

@@ -75,7 +75,7 @@ impl Change<'_> {
         {
             shutdown.vms.insert(id, host);
         }
-        self.stop_vm_in_order(id)
+        self.request_stop(id, crate::state::StopMode::Clean, None, true)
     }
 
     pub(super) fn start_after_shutdown(&mut self, id: VmId) -> Applied {

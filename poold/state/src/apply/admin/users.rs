@@ -4,9 +4,9 @@
 //! same name doesn't have. Only the pool's founding user, whose first key is not recorded, leaves a tombstone when
 //! deleted; below feature level 5 all users do.
 
+use crate::replay::OldRule;
 use crate::{
     apply::{Applied, Change, check_name, check_object_limit},
-    features::Feature,
     limits::USERS_MAX,
     outcome::Outcome,
     plural::counted,
@@ -122,7 +122,7 @@ impl Change<'_> {
     }
 
     fn forget_deleted_users(&mut self) {
-        if !self.state.has_feature(Feature::ForgottenUsers) {
+        if self.state.replays(OldRule::UserTombstones) {
             return;
         }
         let is_over = |user: &&User| user.role.is_none() && user.name != FOUNDER;
@@ -148,13 +148,8 @@ impl Change<'_> {
     pub(crate) fn warn_of_certificate_expiry(&mut self, name: Option<&str>, ends_ms: u64) -> Applied {
         let left_ms = ends_ms.saturating_sub(self.time_ms);
         let when = match left_ms / DAY_MS {
-            0 => self
-                .state
-                .wording("ends within a day or has ended", "expires within a day or has expired")
-                .to_owned(),
-            days => self
-                .state
-                .wording(format!("ends in {days} days"), format!("expires in {}", counted(days, "day"))),
+            0 => "expires within a day or has expired".to_owned(),
+            days => format!("expires in {}", counted(days, "day")),
         };
         let Some(name) = name else {
             if self.state.settings.ca_end_warned_ms.replace(ends_ms) != Some(ends_ms) {

@@ -3,12 +3,10 @@
 use crate::{
     apply::{Applied, Change, audit::Action},
     command::BackupCommand,
-    features::Feature,
-    form::is_default,
     outcome::Outcome,
     state::{BackupWork, JobOrigin, PoolState},
 };
-use types::{BackupPlanId, BackupTargetId, backup::BackupContent};
+use types::{BackupPlanId, BackupTargetId};
 
 impl Change<'_> {
     pub(crate) fn dispatch_backup(&mut self, command: &BackupCommand) -> Applied {
@@ -74,29 +72,6 @@ impl Change<'_> {
         }?;
         Ok(Outcome::Done)
     }
-}
-
-pub(crate) fn backup_feature(command: &BackupCommand) -> Feature {
-    use BackupCommand as C;
-    let is_newer = match command {
-        C::MoveTarget { .. } | C::ReportVolumes { .. } | C::Copied { .. } => true,
-        C::TakeOverTarget { claim, .. } => claim.is_some(),
-        C::Run { source, .. } | C::RunPlan { source, .. } => source.content() == BackupContent::Template,
-        C::ReportRepositories { found, .. } => found.iter().any(|it| it.content == BackupContent::Template),
-        C::CreatePlan { settings, .. } | C::SetPlan { settings, .. } => {
-            settings.copy.is_some() || settings.selection.everything
-        }
-        C::Restored { details, .. } => !is_default(details),
-        C::StartJob { work: BackupWork::Restore { options, .. }, .. } => {
-            options.is_original
-                || options.skip_damaged
-                || options.discard_lost
-                || options.replace_volume.is_some()
-        }
-        C::StartJob { work, .. } => matches!(work, BackupWork::Forget { .. } | BackupWork::Copy { .. }),
-        _ => false,
-    };
-    if is_newer { Feature::CompleteRestores } else { Feature::Backups }
 }
 
 /// Returns the action and object for the audit log, or `None` if the command is not audited.

@@ -1,9 +1,9 @@
 //! The jobs that follow a plan's backup: its copy to a second target, and a backup of the pool state.
 
 use super::{jobs::ended, require};
+use crate::replay::OldRule;
 use crate::{
     apply::Change,
-    features::Feature,
     rejection::Rejection,
     state::{
         BackupJob, BackupPlan, BackupSource, BackupWork, JobAttempt, JobOrigin, PoolState, RepositoryKey,
@@ -43,7 +43,7 @@ impl Change<'_> {
     pub(super) fn follow_planned_backup(&mut self, job: &BackupJob) -> Result<(), Rejection> {
         let plan = job.plan().and_then(|id| self.state.backup_plans.get(&id));
         let plan = plan.filter(|plan| {
-            plan.target == Some(job.repository.target) && self.state.has_feature(Feature::CompleteRestores)
+            plan.target == Some(job.repository.target) && !self.state.replays(OldRule::PartialRestores)
         });
         let (Some(plan), Some(source)) =
             (plan.cloned(), self.state.backup_repository(&job.repository)?.source)

@@ -4,10 +4,10 @@
 //! nothing. It becomes the original if that is gone, or if the restore replaces it. A replaced volume is kept as `NAME-old`.
 
 use super::{free_name, require};
+use crate::replay::OldRule;
 use crate::{
     apply::Change,
     command::{RestoreDetails, SetVm},
-    features::Feature,
     limits::BACKUP_PLAN_MEMBERS_MAX,
     rejection::Rejection,
     state::{
@@ -248,7 +248,7 @@ impl Change<'_> {
     /// Records the places that a source has in plans, before it is deleted.
     pub(super) fn remember_in_plans(&mut self, source: BackupSource) -> Result<(), Rejection> {
         let state = self.state.clone();
-        for plan in state.backup_plans.values().filter(|_| state.has_feature(Feature::CompleteRestores)) {
+        for plan in state.backup_plans.values().filter(|_| !state.replays(OldRule::PartialRestores)) {
             let selection = &plan.selection;
             let (was_named, was_excepted) = match source {
                 BackupSource::Vm(id) => {

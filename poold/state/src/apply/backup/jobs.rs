@@ -1,9 +1,9 @@
 //! The start, the attempts and the end of backup jobs.
 
 use super::{queue::JobStep, require};
+use crate::replay::OldRule;
 use crate::{
     apply::{Change, find_mut, truncate_text},
-    features::Feature,
     limits::{
         BACKUP_JOBS_MAX, BACKUP_TARGETS_PER_SOURCE_MAX, BACKUPS_PER_REPOSITORY_MAX, RESTORE_OUTAGE_MS_MAX,
     },
@@ -108,7 +108,7 @@ impl Change<'_> {
             backups.iter().any(|id| other.needs(&one.repository, *id))
         };
         match self.state.backup_jobs.values().find(|other| deletes(other, &new) || deletes(&new, other)) {
-            Some(other) if self.state.has_feature(Feature::CompleteRestores) => {
+            Some(other) if !self.state.replays(OldRule::PartialRestores) => {
                 Err(BackupRejection::Busy { object, task: other.task }.into())
             }
             _ => Ok(task),
@@ -176,7 +176,7 @@ impl Change<'_> {
         let mut work = job.work.clone();
         let trusts_target = job.trusts_target
             || (matches!(work, BackupWork::Save { read_all: false, .. })
-                && self.state.has_feature(Feature::CompleteRestores));
+                && !self.state.replays(OldRule::PartialRestores));
         match &mut work {
             BackupWork::Save { read_all, .. } => *read_all |= repository.needs_full_read(self.time_ms),
             BackupWork::Verify { slice, slices } => *slice = repository.next_slice % *slices,

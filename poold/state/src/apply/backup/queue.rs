@@ -4,8 +4,8 @@
 //! they have slots of their own. A snapshot is taken only when a slot is free for its job.
 
 use super::targets::is_drained;
+use crate::replay::OldRule;
 use crate::{
-    features::Feature,
     limits::{BACKUP_JOBS_PER_HOST_MAX, BACKUP_JOBS_PER_TARGET_MAX},
     state::{
         BackupJob, BackupSource, BackupTask, Desired, JobOrigin, PoolState, Replacement, Task, TaskKind,
@@ -65,7 +65,7 @@ impl PoolState {
 
     /// Returns whether a test restore only waits for its guest, and so needs neither its repository nor a slot.
     pub(crate) fn is_booting(&self, job: &BackupJob) -> bool {
-        job.test_vm.is_some() && self.has_feature(Feature::CompleteRestores)
+        job.test_vm.is_some() && !self.replays(OldRule::PartialRestores)
     }
 
     pub(crate) fn next_job_step(&self, job: &BackupJob, load: &Load<'_>) -> JobStep {
@@ -92,7 +92,7 @@ impl PoolState {
         }
         match self.hosts_for_job(job) {
             Ok(hosts) => self.step_of_queued(job, &hosts, load),
-            Err(problem) if is_restore(job) && self.has_feature(Feature::CompleteRestores) => {
+            Err(problem) if is_restore(job) && !self.replays(OldRule::PartialRestores) => {
                 JobStep::AwaitTarget(problem.to_string())
             }
             Err(problem) if job.origin == JobOrigin::User => JobStep::Fail(problem.to_string()),

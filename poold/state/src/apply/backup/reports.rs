@@ -1,9 +1,9 @@
 //! The results of backup jobs. A backup leaves the expected list only when the pool decides to delete it.
 
 use super::jobs::ended;
+use crate::replay::OldRule;
 use crate::{
     apply::{Change, truncate_text},
-    features::Feature,
     rejection::Rejection,
     state::{BackupBase, BackupJob, BackupWork, JobAttempt, RepositoryKey, TaskState},
 };
@@ -75,7 +75,7 @@ impl Change<'_> {
     ) -> Result<Vec<BackupId>, Rejection> {
         let is_complete = self.state.backup_repository(key)?.missing.is_empty();
         let is_needed = |id| {
-            self.state.has_feature(Feature::CompleteRestores)
+            !self.state.replays(OldRule::PartialRestores)
                 && self.state.backup_jobs.values().any(|job| job.needs(key, id))
         };
         Ok(expired.copied().filter(|id| is_complete && !is_needed(*id)).collect())

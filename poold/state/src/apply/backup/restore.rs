@@ -1,11 +1,11 @@
 //! Creates the VM or volume of a restore in one entry, and discards temporary VMs.
 
 use super::{free_name, jobs::ended, replace::note_new_macs, require};
+use crate::replay::OldRule;
 use crate::{
     apply::{Change, check_name, check_object_limit, find_mut},
     command::{CreateVm, ImportedDisk, RestoreDetails, RestoredVm, SavedTemplate, TransferEnd},
     entry::Seed,
-    features::Feature,
     limits::VMS_MAX,
     rejection::{BackupRejection, ObjectKind, Rejection, VmRejection},
     state::{
@@ -220,7 +220,7 @@ impl Change<'_> {
                     &disks,
                 )?;
                 self.label_as_copies(job.task, details)?;
-                if self.state.has_feature(Feature::CompleteRestores) {
+                if !self.state.replays(OldRule::PartialRestores) {
                     let task = self.state.task(job.task)?;
                     let description = format!(
                         "Test restore of {}; the pool deletes it when {} ends.",

@@ -6,9 +6,9 @@
 //! They are in no list, have names that users can't choose, and give way to whatever a user does. Losing a capture restarts
 //! its job, and losing a base makes the next run read everything.
 
+use crate::replay::OldRule;
 use crate::{
     apply::{Change, find_mut},
-    features::Feature,
     limits::BACKUP_BASE_DEPTH_MAX,
     rejection::{BackupRejection, ObjectKind, Rejection},
     state::{
@@ -92,7 +92,10 @@ impl PoolState {
     /// the disk would no longer match the saved memory.
     pub(crate) fn check_resumable(&self, vm: &Vm) -> Result<(), Rejection> {
         let is_changing = |disk: &Volume| disk.service.is_some() && self.work_for(disk).is_some();
-        if vm.is_suspended() && self.has_feature(Feature::Backups) && self.disks_of(vm).any(is_changing) {
+        if vm.is_suspended()
+            && !self.replays(OldRule::ResumeDuringSnapshots)
+            && self.disks_of(vm).any(is_changing)
+        {
             return Err(BackupRejection::SnapshotInProgress { vm: vm.name.clone() }.into());
         }
         Ok(())

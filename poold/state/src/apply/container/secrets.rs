@@ -1,11 +1,11 @@
 //! Secrets. A limited role can change, and give to containers, only those that its scope covers.
 
+use crate::replay::OldRule;
 use crate::{
     apply::{
         Applied, Change, check_name,
         metadata::{check_metadata, outside},
     },
-    features::Feature,
     limits::{CONTAINER_SECRETS_BYTES_MAX, SECRETS_BYTES_MAX, SECRETS_MAX, SEED_TEXT_BYTES_MAX},
     outcome::Outcome,
     rejection::{ContainerRejection, ObjectKind, Rejection, require_setting},
@@ -68,7 +68,7 @@ impl Change<'_> {
         let state = self.state.clone();
         let vm = state.vm(id)?;
         let (from, to) = (state.access_labels(old), state.access_labels(&vm.metadata.labels));
-        if from == to || !state.has_feature(Feature::TeamHandOver) {
+        if from == to || state.replays(OldRule::NoTeamHandOver) {
             return Ok(());
         }
         for name in vm.spec.container.iter().flat_map(|it| &it.secrets) {

@@ -7,10 +7,10 @@
 //! From that entry on the update is an ordinary pending change, which any boot completes, also after a host failure.
 
 use super::volumes::root_size;
+use crate::replay::OldRule;
 use crate::{
     apply::{Applied, Change, check_range, find_mut},
     command::{SetVm, UpdateContainer},
-    features::Feature,
     limits::CONTAINER_KEEP_MS,
     outcome::Outcome,
     rejection::{ContainerRejection, Field, ObjectKind, Rejection, TemplateRejection, VmRejection},
@@ -174,7 +174,7 @@ impl Change<'_> {
     pub(crate) fn return_to_root_of(&mut self, snapshot: &VmSnapshot) -> Result<(), Rejection> {
         let vm = self.state.vm(snapshot.vm)?.clone();
         let (Some(then), Some(root)) = (&snapshot.container, snapshot.disks.first()) else { return Ok(()) };
-        if !self.state.has_feature(Feature::CompleteRestores)
+        if self.state.replays(OldRule::PartialRestores)
             || self.state.old_roots(&vm, &vm.metadata.labels).all(|it| it.id != root.volume)
         {
             return Ok(());

@@ -4,9 +4,9 @@
 //! until it has reported the mount, so that a boot that fails early leaves the volume usable.
 
 use super::settings::check_command;
+use crate::replay::OldRule;
 use crate::{
     apply::{Change, check_name, volume::lifecycle::check_size},
-    features::Feature,
     recovery::JUMP,
     rejection::{ObjectKind, Rejection},
     spec::{CONTAINER_DISK_DEFAULT, ContainerSpec, NewMount},
@@ -78,7 +78,7 @@ pub(super) fn root_size(image: ByteCount, usual: ByteCount) -> ByteCount {
 impl Change<'_> {
     /// Updates [`Volume::known_empty`] after any entry, so that no way to write to a volume can omit it.
     pub(crate) fn track_empty_volumes(&mut self, before: &Table<VolumeId, Volume>) {
-        if !self.state.has_feature(Feature::Containers) {
+        if self.state.replays(OldRule::UntrackedEmptyVolumes) {
             return;
         }
         before.changes(&self.state.volumes.clone(), |id, old, new| {

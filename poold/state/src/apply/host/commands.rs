@@ -1,4 +1,4 @@
-//! Handler, feature and audit action of each host and disk command.
+//! Handler and audit action of each host and disk command.
 
 use crate::{
     apply::{
@@ -6,7 +6,6 @@ use crate::{
         audit::{Action, host},
     },
     command::{DiskCommand, HostCommand},
-    features::Feature,
     state::PoolState,
 };
 
@@ -57,26 +56,6 @@ impl Change<'_> {
             DiskCommand::RemoveDisk { disk, copies } => self.remove_disk(*disk, *copies),
             DiskCommand::UseDisk { disk } => self.use_disk(*disk),
         }
-    }
-}
-
-/// Returns the feature that the pool must have enabled before it accepts this host command.
-pub(crate) fn host_feature(command: &HostCommand) -> Feature {
-    match command {
-        HostCommand::HostSilent { .. } | HostCommand::HostResponded { .. } => Feature::Silences,
-        HostCommand::CountStart { .. } => Feature::CountedStarts,
-        HostCommand::SetHostAddresses { .. } => Feature::HostAddresses,
-        HostCommand::SetWitness { .. } => Feature::Witnesses,
-        HostCommand::SetHostQemu { qemu, .. } if !qemu.deprecated_types.is_empty() => Feature::PcHardware,
-        HostCommand::SetHostQemu { .. } => Feature::Q35,
-        HostCommand::SetImpairment { .. }
-        | HostCommand::UpdateFencing { .. }
-        | HostCommand::FencingRestored { .. } => Feature::HostHealth,
-        HostCommand::BeginGuestLeases { .. }
-        | HostCommand::EndGuestLeases { .. }
-        | HostCommand::RecoverGuests { .. } => Feature::GuestLeases,
-        HostCommand::SetLink { .. } | HostCommand::SetLinkFaults { .. } => Feature::HostLinks,
-        _ => Feature::Base,
     }
 }
 

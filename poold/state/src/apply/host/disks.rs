@@ -9,10 +9,10 @@
 //! The replacement replica may be on another disk of the same host. The volume then has two replicas on that host until
 //! the new one is in sync.
 
+use crate::replay::OldRule;
 use crate::{
     apply::{Applied, Change, check_length, find_mut, placement::search::check_no_witness, truncate_text},
     command::DiskServes,
-    features::Feature,
     limits::{DISK_PATH_BYTES_MAX, DISKS_PER_HOST_MAX, FACT_BYTES_MAX, PLANNED_WORK_MS},
     outcome::Outcome,
     rejection::{DiskRejection, Field, ObjectKind, Rejection},
@@ -237,9 +237,7 @@ impl Change<'_> {
     pub(crate) fn finish_disk_removal(&mut self, id: StoreId, task: TaskId) -> Result<(), Rejection> {
         self.end_task(task, TaskState::Done);
         if self.state.disks.get(&id).is_none() {
-            let message = self
-                .state
-                .wording("has no replicas any more and gets none", "is empty and takes no new replicas");
+            let message = "is empty and takes no new replicas";
             self.disk_event(id, message.into());
             return self.set_disk_service_state(id, DiskMaintenance::Unused);
         }
@@ -281,7 +279,7 @@ impl Change<'_> {
         for (volume, goes) in here.filter_map(twin).collect::<Vec<_>>() {
             // While the volume awaits the replica inventory after a pool recovery, refuse to drop one of the host's two
             // replicas: either may be the only one with the data.
-            if self.state.awaits_inventory(volume) && self.state.has_feature(Feature::RecoveredOperations) {
+            if self.state.awaits_inventory(volume) && !self.state.replays(OldRule::EarlyReplicaDrop) {
                 self.state.check_available(self.state.volume(volume)?)?;
             }
             let volume = self.volume_mut(volume)?;

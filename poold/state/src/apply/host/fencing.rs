@@ -7,7 +7,7 @@
 
 use crate::apply::{Applied, Change, placement::search::check_up};
 use crate::state::{Desired, EventKind, PoolState, Unfenced, Vm};
-use crate::{features::Feature, outcome::Outcome, rejection::Rejection};
+use crate::{outcome::Outcome, rejection::Rejection};
 use types::HostId;
 
 impl PoolState {
@@ -18,11 +18,7 @@ impl PoolState {
         let recovers = !self.settings.ha_disarmed && !is_alone;
         match self.unfenced.get(&host) {
             Some(Unfenced::Active) => recovers,
-            _ => {
-                !recovers
-                    && self.has_feature(Feature::HostHealth)
-                    && (self.vms_on(host).next().is_some() || self.routers_on(host).next().is_some())
-            }
+            _ => !recovers && (self.vms_on(host).next().is_some() || self.routers_on(host).next().is_some()),
         }
     }
 

@@ -84,10 +84,7 @@ impl Change<'_> {
         // Forget which CA signed the host's certificate, until the host presents a certificate for its new key.
         member.shows_ca = None;
         let object = format!("host {}", member.name);
-        let message = self.state.wording(
-            "shows another key from now on; the old one is void",
-            "its key was replaced; the old key is no longer valid",
-        );
+        let message = "its key was replaced; the old key is no longer valid";
         self.event(EventKind::HostUp, object, message.into());
         Ok(Outcome::Host(host))
     }

@@ -1,9 +1,9 @@
 //! Adds and removes links, and orders them for each kind of traffic.
 
 use crate::apply::{Applied, Change, truncate_text};
+use crate::outcome::Outcome;
 use crate::rejection::{ClusterRejection, Rejection};
 use crate::state::{Host, HostLinks, Link, LinkFault, PoolState};
-use crate::{features::Feature, outcome::Outcome};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use types::{HostId, limits::is_valid_name};
@@ -27,7 +27,7 @@ impl PoolState {
             .chain(
                 host.addresses.migration.parse().map(|ip| Link { name: migration, address: with_port(ip) }),
             );
-        for link in others.filter(|_| self.has_feature(Feature::HostLinks)) {
+        for link in others {
             if links.iter().all(|known| known.address.ip() != link.address.ip()) {
                 links.push(link);
             }
@@ -56,9 +56,7 @@ impl PoolState {
     pub fn storage_addresses(&self, me: HostId, peer: &Host) -> Vec<SocketAddr> {
         let first: Option<SocketAddr> = peer.storage_address().parse().ok();
         let others = self.links_to(me, peer.id).into_iter().rev().map(|link| link.address);
-        let is_spare = |it: &SocketAddr| {
-            self.has_feature(Feature::HostLinks) && first.is_some_and(|first| first.ip() != it.ip())
-        };
+        let is_spare = |it: &SocketAddr| first.is_some_and(|first| first.ip() != it.ip());
         first.into_iter().chain(others.filter(is_spare)).collect()
     }
 
@@ -91,9 +89,7 @@ impl PoolState {
         };
         // All paths share one socket.
         let is_spare = |path: &(IpAddr, IpAddr)| {
-            self.has_feature(Feature::HostLinks)
-                && *path != first
-                && [path.0, path.1].iter().all(|ip| ip.is_ipv4() == first.0.is_ipv4())
+            *path != first && [path.0, path.1].iter().all(|ip| ip.is_ipv4() == first.0.is_ipv4())
         };
         [first].into_iter().chain(own.iter().rev().filter_map(pair).filter(is_spare)).collect()
     }

@@ -1,8 +1,8 @@
 //! Host maintenance: labels, cordon, drain, exit maintenance (restore) and confirm dead.
 
+use crate::replay::OldRule;
 use crate::{
     apply::{Applied, Change, check_length, check_range, truncate_text},
-    features::Feature,
     limits::{LABEL_VALUE_BYTES_MAX, LABELS_MAX, PLANNED_WORK_MS},
     outcome::Outcome,
     rejection::{ClusterRejection, Field, Rejection},
@@ -104,13 +104,13 @@ impl Change<'_> {
         labels: &BTreeMap<String, Option<String>>,
     ) -> Applied {
         self.check_member(id)?;
-        if self.state.has_feature(Feature::AbleHosts)
+        if !self.state.replays(OldRule::NoHostProblems)
             && let Some(problem) = labels.get(Host::PROBLEM_LABEL)
         {
             return self.set_host_problem(id, labels.len(), problem.as_deref());
         }
-        let tidy =
-            self.state.has_feature(Feature::Collisions).then(|| self.state.normalise_labels(id, labels));
+        let tidy = (!self.state.replays(OldRule::UncheckedCollisions))
+            .then(|| self.state.normalise_labels(id, labels));
         let tidy = tidy.transpose()?;
         let host = self.host_mut(id)?;
         for (label, value) in tidy.as_ref().unwrap_or(labels) {
@@ -277,10 +277,7 @@ impl Change<'_> {
         let host = self.host_mut(id)?;
         if host.duty != duty {
             host.duty = duty;
-            self.maintenance_event(
-                id,
-                format!("is {}", self.state.wording(duty.as_str(), duty.description())),
-            );
+            self.maintenance_event(id, format!("is {}", duty.description()));
         }
         Ok(())
     }

@@ -1,13 +1,15 @@
 //! Host membership: joining, coming up, going down, returning and removal.
 
 use super::join_tokens::TokenUse;
+use crate::replay::OldRule;
+use crate::state::EventCause;
+use crate::state::host_down_text;
 use crate::{
     apply::{
         Applied, Change, check_length, check_name, check_object_limit, check_range, find_mut,
         placement::search::check_up,
     },
     command::{HostFacts, JoinHost, RemoveMode, UpdateHost},
-    features::Feature,
     limits::{ADDRESS_BYTES_MAX, FACT_BYTES_MAX, HOSTS_MAX, PUBLIC_KEY_BYTES_MAX, REMOVED_HOSTS_MAX},
     outcome::Outcome,
     rejection::{Field, GovernRejection, ObjectKind, Rejection, VolumeRejection},
@@ -214,16 +216,14 @@ impl Change<'_> {
         let (name, is_drained) = (host.name.clone(), host.duty == HostMaintenance::Maintenance);
         self.state.silences.remove(&id);
         self.state.impairments.retain(|(host, _)| *host != id);
-        let message = match is_drained && self.state.has_feature(Feature::AccurateStatus) {
+        let message = match is_drained {
             true => "is off for maintenance",
-            false => self
-                .state
-                .wording("declared lost: it renewed no lease", "is down: it stopped renewing its lease"),
+            false => "is down: it stopped renewing its lease",
         };
         self.event(EventKind::HostLost, format!("host {name}"), message.into());
         let is_fenced = !self.state.unfenced.contains(&id);
         self.withdraw_migrations_to(id, |vm| is_fenced && !vm.is_lease_exempt())?;
-        self.end_migrations_of(id, &self.state.host_down_text(&name))?;
+        self.end_migrations_of(id, &host_down_text(&name))?;
         for vm in self.vms_on(id) {
             self.vm_lost_its_host(vm, &name)?;
         }
@@ -237,7 +237,7 @@ impl Change<'_> {
         if self.state.armed_migration(self.state.vm(id)?).is_some() {
             return Ok(());
         }
-        self.abort_suspend(id, TaskState::Failed { problem: self.state.host_down_text(host) })?;
+        self.abort_suspend(id, TaskState::Failed { problem: host_down_text(host) })?;
         let vm = self.state.vm(id)?;
         if self.state.guest_lease(vm).is_some() {
             return Ok(());
@@ -250,19 +250,14 @@ impl Change<'_> {
             (_, Desired::Stopped) if is_fenced => return self.finish_stop_of_lost(id),
             (HaPolicy::Restart, _) => {}
             (HaPolicy::None, _) => {
-                // At feature level 4, use the older message text, so that old and new hosts compute an identical pool
-                // state.
-                let why = match self.state.has_feature(Feature::NamedEntries) {
-                    true => "automatic restart is disabled for this VM",
-                    false => "the VM has ha none",
-                };
-                let down = self.state.wording("lost", "down");
-                self.vm_mut(id)?.problem = Some(format!("host {host} is {down}, and {why}"));
+                self.vm_mut(id)?.problem =
+                    Some(format!("host {host} is down, and automatic restart is disabled for this VM"));
             }
         }
-        let problem = self.state.host_down_text(host);
+        let problem = host_down_text(host);
         self.end_vm_task(id, |_| TaskState::Failed { problem: problem.clone() });
         self.vm_event(EventKind::VmFailed, id, problem);
+        self.note_cause(EventCause::HostDown);
         Ok(())
     }
 
@@ -435,7 +430,7 @@ impl Change<'_> {
             let volume = self.state.volume(volume_id)?;
             // By confirming a host dead, the operator accepts losing the writes that only that host still had, because
             // the other replicas had not flushed them.
-            let is_dead = mode == RemoveMode::ConfirmDead && self.state.has_feature(Feature::ProvedCopies);
+            let is_dead = mode == RemoveMode::ConfirmDead && !self.state.replays(OldRule::UnprovedReplicas);
             // While a pool recovery's replica inventory is pending, the in-sync set doesn't show what the other
             // replicas hold, so assume that they still count.
             let awaits_inventory = self.state.awaits_inventory(volume_id);
@@ -455,7 +450,7 @@ impl Change<'_> {
                 volume.replicas.iter().copied().filter(|store| *store != id).collect();
             // No replacement is needed if the volume still has enough replicas without this store.
             let is_enough = present.len() >= volume.replicas_wanted as usize;
-            let is_enough = is_enough && self.state.has_feature(Feature::Changes);
+            let is_enough = is_enough && !self.state.replays(OldRule::SimpleReplicaChanges);
             let replacement = self.state.place_for_replica(volume, &present).filter(|_| !is_enough);
             let volume = self.volume_mut(volume_id)?;
             volume.drop_replica(id);
@@ -468,20 +463,8 @@ impl Change<'_> {
             let object = format!("volume {}", volume.name);
             let message = match replacement {
                 Some(store) => format!("its replica moves to host {}", self.state.store_name(store)),
-                None if is_enough => self
-                    .state
-                    .wording(
-                        "it has one replica less, and as many as it is to have",
-                        "lost a replica, but still has the configured number",
-                    )
-                    .to_owned(),
-                None => self
-                    .state
-                    .wording(
-                        "it has one replica less: no other host can take it",
-                        "lost a replica, and no other host can take it",
-                    )
-                    .to_owned(),
+                None if is_enough => "lost a replica, but still has the configured number".to_owned(),
+                None => "lost a replica, and no other host can take it".to_owned(),
             };
             self.event(EventKind::VolumeIsr, object, message);
         }

@@ -6,10 +6,10 @@
 //! ```
 //! A volume never has fewer replicas than before, unless the operator has allowed it.
 
+use crate::replay::OldRule;
 use crate::{
     apply::{Applied, Change, placement::search::check_up},
     command::RemoveMode,
-    features::Feature,
     limits::{PLANNED_WORK_MS, STORE_STEP_PERCENT},
     outcome::Outcome,
     rejection::{Rejection, VolumeRejection},
@@ -80,7 +80,7 @@ impl PoolState {
         let too_many = self.staying_replicas(volume).len() > volume.replicas_wanted as usize;
         // Choose the replica to drop by these criteria, in order: it is out of sync, its zone has the most replicas,
         // the volume is outgrowing its disk, its disk is the fullest, it is not on the owner's host.
-        let chooses = self.has_feature(Feature::Changes);
+        let chooses = !self.replays(OldRule::SimpleReplicaChanges);
         let space = |id: StoreId| self.store(id).and_then(|store| store.space()).filter(|_| chooses);
         let fullness = |id: StoreId| space(id).map_or(0, |space| space.percent() / STORE_STEP_PERCENT);
         let is_remote =
@@ -176,10 +176,7 @@ impl Change<'_> {
         volume.drop_replica(store);
         volume.isr_version = volume.isr_version.next();
         let object = format!("volume {}", volume.name);
-        let message = self.state.wording(
-            format!("has its copies elsewhere; the replica of host {name} goes"),
-            format!("its replica on host {name} is removed, since other hosts have enough"),
-        );
+        let message = format!("its replica on host {name} is removed, since other hosts have enough");
         self.event(EventKind::VolumeIsr, object, message);
         Ok(Outcome::Volume(id))
     }

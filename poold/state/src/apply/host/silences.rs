@@ -2,7 +2,7 @@
 
 use crate::apply::{Applied, Change, placement::search::check_up};
 use crate::outcome::Outcome;
-use crate::state::{Event, EventKind, Host, PoolState, Silence};
+use crate::state::{Event, EventCause, Host, PoolState, Silence};
 use std::collections::BTreeSet;
 use types::HostId;
 
@@ -16,7 +16,7 @@ impl PoolState {
     /// Returns the hosts that went down well before the recovery hold was set, if its event still exists.
     #[must_use]
     pub fn down_before_hold(&self) -> BTreeSet<HostId> {
-        let is_hold = |it: &&Event| it.kind == EventKind::PoolRecoveryHold && it.message.contains("at once");
+        let is_hold = |it: &&Event| self.cause_of(it) == Some(EventCause::HoldSet);
         let held_ms = self.events.iter().rfind(is_hold).map_or(0, |event| event.time_ms);
         let is_earlier = |lost_ms: u64| lost_ms + self.settings.timing.brake_window_ms < held_ms;
         self.members().filter(|host| host.lost_ms.is_some_and(is_earlier)).map(|host| host.id).collect()

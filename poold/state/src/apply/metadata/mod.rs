@@ -16,16 +16,12 @@ pub(super) use settings::check_metadata;
 use super::{Applied, Change, audit::Action};
 use crate::{
     command::{Command, MetadataCommand},
-    features::Feature,
     state::{Labelled, PoolState},
 };
 
 impl Change<'_> {
     /// Dispatches a command that `proposer` has sent, under the rules of this module.
     pub(super) fn dispatch_with_metadata(&mut self, proposer: &str, command: &Command) -> Applied {
-        if !self.state.has_feature(Feature::Labels) {
-            return self.dispatch(command);
-        }
         let (before, scope) = (self.state.clone(), self.state.scope_of(proposer));
         let (command, requested) = match command {
             Command::Metadata(MetadataCommand::CreateWith { metadata, creation }) => {

@@ -1,8 +1,8 @@
 //! Rejects requests that would delete or revert a protected object. A VM's protection includes its disks.
 
+use crate::replay::OldRule;
 use crate::{
     command::{BackupCommand, Command, ContainerCommand, TemplateCommand, VmCommand, VolumeCommand},
-    features::Feature,
     rejection::{MetadataRejection, Rejection},
     state::{BackupWork, Labelled, PoolState},
 };
@@ -30,7 +30,7 @@ fn at_risk(state: &PoolState, command: &Command) -> Option<Vec<Labelled>> {
             // A container gets the disks from before its update back.
             let is_updated =
                 vm.spec.root().is_some_and(|root| snapshot.disks.iter().all(|it| it.volume != root));
-            if is_updated && state.has_feature(Feature::CompleteRestores) {
+            if is_updated && !state.replays(OldRule::PartialRestores) {
                 attached.extend(snapshot.disks.iter().map(|disk| disk.volume));
             }
             (

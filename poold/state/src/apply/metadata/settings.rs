@@ -1,9 +1,9 @@
 //! Changes an object's metadata, and validates metadata and scopes.
 
+use crate::replay::OldRule;
 use crate::{
     apply::{Applied, Change, find_mut, truncate_text},
     command::MetadataChange,
-    features::Feature,
     outcome::Outcome,
     rejection::{MetadataRejection, ObjectKind, Rejection},
     state::{EventKind, Labelled, Metadata, PoolState, Role},
@@ -123,7 +123,7 @@ impl Change<'_> {
         scope: &Labels,
     ) -> Result<(), Rejection> {
         let (before, settings) = (self.state.clone(), &mut self.state.settings);
-        for (key, value) in scope.iter().filter(|_| before.has_feature(Feature::TeamHandOver)) {
+        for (key, value) in scope.iter().filter(|_| !before.replays(OldRule::NoTeamHandOver)) {
             if !settings.access_keys.contains(key) || settings.token_labels.contains_key(key) {
                 settings.token_labels.entry(key.clone()).or_default().insert(value.clone());
             }
@@ -143,7 +143,7 @@ impl Change<'_> {
         }
         check_metadata(&scope.clone().into(), || format!("user {user}"))?;
         self.state.settings.access_keys.extend(scope.keys().cloned());
-        for template in before.templates.values().filter(|_| before.has_feature(Feature::TeamHandOver)) {
+        for template in before.templates.values().filter(|_| !before.replays(OldRule::NoTeamHandOver)) {
             if before.is_shared(template) && !self.state.is_shared(template) {
                 let message = format!(
                     "no longer shared, since a selector now uses one of its labels; the label {SHARED_LABEL}=true shares it"

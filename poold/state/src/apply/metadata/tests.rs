@@ -50,7 +50,7 @@ fn apply_as(pool: &mut Pool, principal: &str, command: Command) -> Result<Outcom
 }
 
 fn pool_with_team() -> Pool {
-    let mut pool = Pool::at_level(3, 6);
+    let mut pool = Pool::new(3);
     pool.accept(user(Role::Operator, "team=a"));
     pool
 }
@@ -60,7 +60,7 @@ fn a_command_for_an_object_that_has_left_the_scope_is_rejected() {
     let mut pool = pool_with_team();
     let (vm, volume) = (pool.stopped_vm("web", HaPolicy::Restart), pool.volume("data"));
     for command in [
-        VmCommand::StartVm { vm, host: None }.into(),
+        VmCommand::start(vm, None).into(),
         VmCommand::DeleteVm { vm }.into(),
         VolumeCommand::DeleteVolume { volume }.into(),
         label(Labelled::Vm(vm), "team=a"),
@@ -95,17 +95,6 @@ fn a_cascade_restores_a_scope_that_the_token_has_lifted() {
     apply_as(&mut pool, &format!("user-admin/{token}"), set_scope("")).unwrap();
     pool.accept(Govern::RevokeWithGrants { token }.into());
     assert_eq!(pool.state.scope_of("user-bob"), parse_pairs("team=a").unwrap());
-}
-
-#[test]
-fn hosts_that_would_ignore_a_scope_prevent_it() {
-    let mut pool = Pool::at_level(3, 5);
-    let vm = pool.stopped_vm("web", HaPolicy::Restart);
-    for command in
-        [user(Role::Viewer, "team=a"), token("admin", Role::Viewer, "team=a"), label(Labelled::Vm(vm), "a=b")]
-    {
-        assert!(pool.state.check_level(&command).is_err(), "{command:?}");
-    }
 }
 
 #[test]

@@ -8,6 +8,7 @@
 //! ```
 //! Invariant: nothing else changes the placement of an armed VM. `tests/models/switchover.pml` checks these rules.
 
+use crate::state::host_down_text;
 use crate::{
     apply::{Applied, Change, ownership::EpochStartKind, truncate_text},
     command::LastSequence,
@@ -106,7 +107,7 @@ impl Change<'_> {
         let armed = self.state.running_migrations().filter(|it| it.target == host && it.is_armed());
         let ended: Vec<_> =
             armed.filter(|it| self.state.vms.get(&it.vm).is_some_and(&has_ended)).map(|it| it.id).collect();
-        let reason = self.state.host_down_text(&self.state.host_name(host));
+        let reason = host_down_text(&self.state.host_name(host));
         ended.into_iter().try_for_each(|id| self.withdraw(id, AbortProof::TargetEnded, &reason).map(drop))
     }
 
@@ -118,11 +119,7 @@ impl Change<'_> {
             return Ok(());
         };
         if let Some(intent) = vm.intent {
-            self.abandon_migration(
-                intent.migration,
-                MigrationOutcome::Failed,
-                self.state.host_down_text(&name),
-            )?;
+            self.abandon_migration(intent.migration, MigrationOutcome::Failed, host_down_text(&name))?;
         }
         self.vm_lost_its_host(id, &name)
     }

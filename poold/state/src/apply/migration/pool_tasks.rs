@@ -7,10 +7,10 @@
 //! One relocation is not proposed by the leader: a host that can't run VMs hands off the VMs that were to boot on it,
 //! because only that host knows that none of their processes is left.
 
+use crate::replay::OldRule;
 use crate::{
     apply::{Applied, Change, placement::balance, truncate_text},
     command::{Command, MigrationCommand, VmCommand},
-    features::Feature,
     outcome::Outcome,
     rejection::Rejection,
     state::{
@@ -45,7 +45,7 @@ impl PoolState {
 
 impl Change<'_> {
     pub(crate) fn move_vm(&mut self, id: VmId, target: HostId, cause: MigrationCause) -> Applied {
-        if cause == MigrationCause::Operator && self.state.has_feature(Feature::AbleHosts) {
+        if cause == MigrationCause::Operator && !self.state.replays(OldRule::NoHostProblems) {
             return self.boot_elsewhere(id, target);
         }
         let vm = self.state.vm(id)?;

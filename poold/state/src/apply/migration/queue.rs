@@ -73,10 +73,7 @@ impl Change<'_> {
             if blockers.is_empty() {
                 let name = self.state.host_name(other);
                 self.migration_mut(id)?.target = other;
-                let message = self.state.wording(
-                    format!("is to move to host {name} now"),
-                    format!("its target is now host {name}"),
-                );
+                let message = format!("its target is now host {name}");
                 self.event(EventKind::Migration, format!("migration {id}"), message);
                 // If the new target has no free concurrency slot either, the migration stays queued and keeps its place
                 // in the queue.

@@ -56,11 +56,8 @@ impl Change<'_> {
         let last = migration.handed.iter();
         let last = last.map(|handed| LastSequence { volume: handed.volume, sequence: handed.last });
         let last: Vec<LastSequence> = last.collect();
-        let reason = self.state.wording(
-            format!("host {to} died before the VM ran there; host {from} has it back with its memory"),
-            format!(
-                "host {to} failed before the VM ran there; the VM continues on host {from} with its memory"
-            ),
+        let reason = format!(
+            "host {to} failed before the VM ran there; the VM continues on host {from} with its memory"
         );
         self.end_migration(id, MigrationPhase::Reclaimed, MigrationOutcome::Failed, Some(reason))?;
         self.place(vm, source, &EpochStartKind::Reclaimed(&last, process))?;

@@ -1,5 +1,6 @@
 //! Live migration in the pool's state machine: one handler for each phase and for each way a migration can end.
 
+use crate::replay::OldRule;
 use crate::{
     apply::{Applied, Change, check_length, ownership::EpochStartKind, truncate_text},
     command::LastSequence,
@@ -76,17 +77,10 @@ impl Change<'_> {
         let migration = MigrationId(self.index);
         let task = self.create_task(TaskKind::VmMigrate { migration }, id, Some(source), duration_ms);
         self.forget_ended_migrations();
-        let message = self.state.wording(
-            format!(
-                "vm {vm_name} is to move from host {} to host {}{why}",
-                self.state.host_name(source),
-                self.state.host_name(target)
-            ),
-            format!(
-                "migrating vm {vm_name} from host {} to host {}{why}",
-                self.state.host_name(source),
-                self.state.host_name(target)
-            ),
+        let message = format!(
+            "migrating vm {vm_name} from host {} to host {}{why}",
+            self.state.host_name(source),
+            self.state.host_name(target)
         );
         self.state.migrations.insert(
             migration,
@@ -297,7 +291,7 @@ impl Change<'_> {
     /// Returns the time limit for copying a VM's memory. The setting applies to each 64 GiB.
     pub(crate) fn memory_copy_ms(&self, id: VmId) -> Result<u64, Rejection> {
         let shares = self.state.vm(id)?.running_spec().memory.0.div_ceil(64 << 30);
-        let shares = if self.state.has_feature(types::Feature::ScaledCopyTimeout) { shares } else { 1 };
+        let shares = if self.state.replays(OldRule::FixedCopyTimeout) { 1 } else { shares };
         Ok(self.state.settings.timing.migration_copy_ms.saturating_mul(shares))
     }
 

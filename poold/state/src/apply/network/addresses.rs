@@ -6,9 +6,9 @@
 //! oldest first: that machine may be gone, and the address is probed again when the VM boots.
 
 use super::lifecycle::nics_of;
+use crate::replay::OldRule;
 use crate::{
     apply::{Applied, Change},
-    features::Feature,
     limits::NEIGHBOURS_MAX,
     outcome::Outcome,
     rejection::{NetworkRejection, Rejection},
@@ -101,7 +101,7 @@ impl PoolState {
         given: impl Iterator<Item = Ipv4Addr>,
     ) -> FreeAddresses {
         let mut taken: BTreeSet<Ipv4Addr> = given.chain(addressing.gateway).collect();
-        if self.has_feature(Feature::HostNetworks) {
+        if !self.replays(OldRule::UncheckedAddresses) {
             taken.extend(&addressing.dns);
             taken.extend(network.neighbours.iter().map(|neighbour| neighbour.ip));
             taken.extend(self.members().flat_map(Host::needed_addresses));

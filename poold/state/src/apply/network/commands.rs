@@ -1,9 +1,8 @@
-//! Handler, feature and audit action of each network command.
+//! Handler and audit action of each network command.
 
 use crate::{
     apply::{Applied, Change, audit::Action},
     command::NetworkCommand,
-    features::Feature,
     state::PoolState,
 };
 
@@ -24,20 +23,6 @@ impl Change<'_> {
                 self.address_in_use((*vm, *epoch), *network, found)
             }
         }
-    }
-}
-
-/// Returns the pool feature that a network command requires.
-pub(crate) fn network_feature(command: &NetworkCommand) -> Feature {
-    match command {
-        command if command.needs_nat_isolation() => Feature::NatIsolation,
-        NetworkCommand::SetNetwork(_) => Feature::Changes,
-        NetworkCommand::HostNetwork { .. } | NetworkCommand::AddressInUse { .. } => Feature::HostNetworks,
-        NetworkCommand::CreatePrivate { .. }
-        | NetworkCommand::SetPrivate { .. }
-        | NetworkCommand::Private(_)
-        | NetworkCommand::Firewall(_) => Feature::GuestNetworks,
-        _ => Feature::Base,
     }
 }
 

@@ -1,9 +1,9 @@
 //! Networks and the NICs of VMs: creation, validation and MAC address allocation.
 
+use crate::replay::OldRule;
 use crate::{
     apply::{Applied, Change, check_name, check_object_limit},
     command::CreateNetwork,
-    features::Feature,
     limits::{DNS_MAX, EXCLUSIONS_MAX, NETWORKS_MAX, OPEN_RANGES_MAX, VM_NICS_MAX},
     outcome::Outcome,
     rejection::{NetworkRejection, ObjectKind, Rejection},
@@ -106,11 +106,11 @@ impl Change<'_> {
         check_link(&create.link)?;
         self.check_link_is_free(&create.link)?;
         let mut addressing = validate_addressing(&create.link, create.addressing.clone())?;
-        let is_isolated = create.link == NetworkLink::Nat && self.state.has_feature(Feature::NatIsolation);
+        let is_isolated = create.link == NetworkLink::Nat && !self.state.replays(OldRule::OpenNatNetworks);
         if let Some(addressing) = addressing.as_mut().filter(|_| is_isolated) {
             addressing.open.get_or_insert_default();
         }
-        if self.state.has_feature(Feature::Collisions) {
+        if !self.state.replays(OldRule::UncheckedCollisions) {
             self.state.check_subnet(create)?;
         }
         let network = Network {
@@ -165,7 +165,7 @@ impl Change<'_> {
     pub(crate) fn with_addresses(&self, vm: VmId, wanted: &[NicSpec]) -> Result<Vec<NicSpec>, Rejection> {
         let present: Vec<&NicSpec> = self.state.vms.get(&vm).into_iter().flat_map(nics_of).collect();
         let mut nics: Vec<NicSpec> = Vec::with_capacity(wanted.len());
-        let can_change = self.state.has_feature(Feature::GuestSettings);
+        let can_change = !self.state.replays(OldRule::FixedGuestSettings);
         for nic in wanted {
             if present.contains(&nic) && !nics.iter().any(|other| other.collides_with(nic)) {
                 nics.push(nic.clone());
@@ -182,7 +182,7 @@ impl Change<'_> {
                 .filter(|own| others.iter().all(|it| (it.network, it.ip) != (own.network, own.ip)))
                 .find_map(|own| own.ip);
             let asked = nic.ip.filter(|ip| {
-                self.state.has_feature(Feature::BoundRequests)
+                !self.state.replays(OldRule::IgnoredAddressRequests)
                     && self.state.is_address_free(nic, *ip)
                     && others.iter().all(|it| (it.network, it.ip) != (nic.network, nic.ip))
             });
@@ -214,7 +214,7 @@ impl Change<'_> {
     fn free_mac(&self, vm: VmId, wanted: Option<MacAddress>, new: &[NicSpec]) -> MacAddress {
         let taken: BTreeSet<MacAddress> = self.all_nics().chain(new).filter_map(|nic| nic.mac).collect();
         let is_free = |mac: &MacAddress| !taken.contains(mac) && *mac != MAC_OF_DHCP;
-        if !self.state.has_feature(Feature::HostNetworks) {
+        if self.state.replays(OldRule::UncheckedAddresses) {
             return self.legacy_mac(vm, new, is_free);
         }
         if let Some(mac) = wanted.filter(is_free) {

@@ -236,7 +236,7 @@ fn policies_are_resolved_again_after_a_new_rule_but_not_after_a_start() {
     let network = private(&mut pool, "ops", "a");
     let id = vm(&mut pool, "ops", network, "").unwrap();
     let before = pool.state.clone();
-    pool.accept(crate::command::VmCommand::StartVm { vm: id, host: None }.into());
+    pool.accept(crate::command::VmCommand::start(id, None).into());
     assert!(!before.network_policies_may_differ(&pool.state));
     pool.accept(rule_set("web", "tcp/80", "").into());
     assert!(before.network_policies_may_differ(&pool.state));

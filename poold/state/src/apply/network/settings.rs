@@ -135,7 +135,7 @@ impl Change<'_> {
         self.check_guests_stay_connected(&before, &after)?;
         self.update_exits_on(&before, &after)?;
         let moved = if after.addressing == before.addressing { 0 } else { self.reassign_addresses(&after)? };
-        let changes = differences(self.state, &before, &after, moved);
+        let changes = differences(&before, &after, moved);
         if !changes.is_empty() {
             self.event(EventKind::Network, format!("network {}", after.name), changes.join("; "));
             self.state.networks.insert(after.id, after);
@@ -220,7 +220,7 @@ fn list(items: &[impl ToString]) -> String {
 }
 
 /// Describes the changes to a network for the event log.
-fn differences(state: &PoolState, before: &Network, after: &Network, moved: usize) -> Vec<String> {
+fn differences(before: &Network, after: &Network, moved: usize) -> Vec<String> {
     let mut changes = Vec::new();
     if before.name != after.name {
         changes.push(format!("was called {} before", before.name));
@@ -234,8 +234,7 @@ fn differences(state: &PoolState, before: &Network, after: &Network, moved: usiz
     };
     match (&before.addressing, &after.addressing) {
         (before, after) if before.as_ref().map(describe) == after.as_ref().map(describe) => {}
-        (_, None) => changes
-            .push(state.wording("gives no addresses any more", "no longer assigns addresses").to_owned()),
+        (_, None) => changes.push("no longer assigns addresses".to_owned()),
         (_, Some(NetworkAddressing { subnet, gateway, dns, .. })) => {
             let gateway =
                 gateway.map_or_else(|| "no gateway".to_owned(), |gateway| format!("gateway {gateway}"));
@@ -254,12 +253,7 @@ fn differences(state: &PoolState, before: &Network, after: &Network, moved: usiz
         let before = before.addressing.as_ref();
         if before.and_then(|before| before.range) != after.range {
             let from = after.range.map_or_else(|| "its whole subnet".to_owned(), |range| range.to_string());
-            changes.push(
-                state.wording(
-                    format!("gives addresses from {from}"),
-                    format!("assigns addresses from {from}"),
-                ),
-            );
+            changes.push(format!("assigns addresses from {from}"));
         }
         let excluded = before.map(|before| before.excluded.as_slice()).unwrap_or_default();
         if excluded != after.excluded {
@@ -276,10 +270,7 @@ fn differences(state: &PoolState, before: &Network, after: &Network, moved: usiz
         changes.push(format!("has IPv6 mode {}; guests notice at their next boot", after.ipv6.as_str()));
     }
     if moved > 0 {
-        changes.push(state.wording(
-            format!("{moved} NICs have another address"),
-            format!("{} got a new address", counted(moved, "NIC")),
-        ));
+        changes.push(format!("{} got a new address", counted(moved, "NIC")));
     }
     changes
 }

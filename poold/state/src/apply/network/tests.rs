@@ -159,10 +159,6 @@ fn networks_behind_nat_have_subnets_of_their_own() {
     // Two bridged networks may have the same subnet.
     pool.accept(create("one-wire", bridge("br0"), Some(addressing("10.9.0.0/24"))));
     pool.accept(create("another", bridge("br1"), Some(addressing("10.9.0.0/24"))));
-    // At the oldest feature level, overlapping NAT subnets are accepted.
-    let mut old = Pool::at_level(1, OLDEST);
-    old.accept(nat("lab", "10.7.0.0/24"));
-    old.accept(nat("two", "10.7.0.0/24"));
 }
 
 #[test]
@@ -287,7 +283,7 @@ fn vms_come_only_where_none_of_their_networks_is_missing() {
     report(&mut pool, hosts[1], unready(NetworkFault::Degraded));
     let create = vm_on(&pool, "web", &[lan]);
     let web = made(pool.accept(create));
-    let refusal = pool.apply(VmCommand::StartVm { vm: web, host: Some(hosts[0]) }.into()).unwrap_err();
+    let refusal = pool.apply(VmCommand::start(web, Some(hosts[0])).into()).unwrap_err();
     assert_eq!(refusal.to_string(), "network lan is missing at host h1: there is no bridge br0");
     pool.start(web, None);
     assert_eq!(pool.host_of(web), Some(hosts[2]), "where it is as it should be");
@@ -363,12 +359,7 @@ fn a_nat_network_is_isolated_from_level_6_on_and_an_older_one_on_request() {
     let old = network(&mut pool, nat("old", "10.7.0.0/24"));
     let mtus = HostNetwork { mtus: [(old, 1450)].into(), ..HostNetwork::default() };
     let mtu_report = NetworkCommand::HostNetwork { host: pool.hosts()[0], network: mtus };
-    for command in [set(old, ranges(0)), create("new", NetworkLink::Nat, opened()), mtu_report.clone().into()]
-    {
-        assert!(pool.state.check_level(&command).is_err(), "{command:?}");
-    }
-
-    pool.state.settings.feature_level = 6;
+    pool.state.settings.feature_level = OLDEST;
     pool.accept(mtu_report.into());
     assert_eq!(pool.state.network_mtu(old), Some(1450));
     let new = network(&mut pool, nat("new", "10.8.0.0/24"));

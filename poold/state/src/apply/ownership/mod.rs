@@ -10,9 +10,9 @@ mod replicas;
 mod tests;
 
 use super::{Change, placement::search::check_no_witness};
+use crate::replay::OldRule;
 use crate::{
     command::LastSequence,
-    features::Feature,
     rejection::Rejection,
     safety::Rule,
     state::{
@@ -47,10 +47,7 @@ impl Change<'_> {
     ) -> Result<Epoch, Rejection> {
         self.state.check_not_armed(id)?;
         if let EpochStartKind::Cold(_) = beginning {
-            let problem = self
-                .state
-                .wording("the VM started anew meanwhile", "the VM was restarted in the meantime")
-                .to_owned();
+            let problem = "the VM was restarted in the meantime".to_owned();
             self.drop_memory(id, TaskState::Failed { problem })?;
             for volume in self.discard_running_spec(id)? {
                 self.raise_volume_epoch(volume, None, None)?;
@@ -102,7 +99,7 @@ impl Change<'_> {
             self.transfer_volume(volume, owner, beginning)?;
         }
         let placed = format!("placed on host {}", self.state.host_name(host));
-        let message = self.state.wording(format!("{placed} at epoch {epoch}"), placed);
+        let message = placed;
         self.vm_event(EventKind::VmPlaced, id, message);
         Ok(epoch)
     }
@@ -256,8 +253,7 @@ impl Change<'_> {
         start_seq: Option<Sequence>,
     ) -> Result<(), Rejection> {
         let seed = self.seed.0;
-        // From this feature level on, every new owner runs a version that can reach replicas on additional host disks.
-        let finds_disks = owner.is_some() && self.state.has_feature(Feature::Disks);
+        let finds_disks = owner.is_some() && !self.state.replays(OldRule::OneDiskPerHost);
         let volume = self.volume_mut(id)?;
         volume.begin_epoch(volume.epoch.next(), start_seq);
         if start_seq.is_some() {
@@ -330,7 +326,7 @@ impl Change<'_> {
         if volume.isr.iter().any(|member| self.state.is_current(member)) {
             return Ok(());
         }
-        let proves = self.state.has_feature(Feature::ProvedCopies) && Rule::CopyKeepsItsStore.holds();
+        let proves = !self.state.replays(OldRule::UnprovedReplicas) && Rule::CopyKeepsItsStore.holds();
         let flushed = |member: &IsrMember| {
             let present = self.state.store(member.store)?.incarnation()?;
             let unproved = || IsrMember { store: member.store, incarnation: present.clone() };
@@ -394,7 +390,7 @@ impl Change<'_> {
         let names: Vec<String> = lost.iter().map(|member| self.state.store_name(member.store)).collect();
         // Remember the excluded replicas so that they can be readmitted. The remaining in-sync replicas are not known
         // to still hold the data until one of them has accepted the new owner.
-        let may_return = self.state.has_feature(Feature::ProvedCopies);
+        let may_return = !self.state.replays(OldRule::UnprovedReplicas);
         let volume = self.volume_mut(id)?;
         volume.left_out = if may_return { lost } else { Vec::new() };
         volume.isr = stay;

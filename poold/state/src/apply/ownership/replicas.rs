@@ -15,8 +15,8 @@
 //!
 //! After a pool recovery, no replica is usable until the replica inventory has found the most recent ones.
 
+use crate::replay::OldRule;
 use crate::{
-    features::Feature,
     recovery::JUMP,
     rejection::{Rejection, VolumeRejection},
     state::{IsrMember, PoolState, Store, Volume},
@@ -55,7 +55,7 @@ impl PoolState {
     /// restored state may predate the volume's first owner.
     pub(crate) fn is_blank(&self, volume: &Volume) -> bool {
         let was_denied = |member: &IsrMember| *member == IsrMember::gone(member.store);
-        self.has_feature(Feature::ProvedCopies)
+        !self.replays(OldRule::UnprovedReplicas)
             && volume.epoch_history.iter().all(|epoch| epoch.start_seq.is_none())
             && volume.epoch.0 < JUMP
             && volume.origin.is_none()
@@ -120,10 +120,7 @@ impl PoolState {
                     let problem = store.and_then(|it| it.problem()).map_or("", |problem| &problem.text);
                     Some(format!("disk {host} can't be used: {problem}"))
                 }
-                MemberStatus::Away if has(MemberStatus::Flushed) => Some(self.wording(
-                    format!("host {host} is away and may alone have the last writes"),
-                    format!("host {host} is down and may have the only replica with the latest writes"),
-                )),
+                MemberStatus::Away if has(MemberStatus::Flushed) => Some(format!("host {host} is down and may have the only replica with the latest writes")),
                 MemberStatus::AwayFlushed if store.is_some_and(|it| it.host.is_up()) => {
                     Some(format!("host {host} has not reported its block store yet"))
                 }
@@ -134,7 +131,7 @@ impl PoolState {
                 MemberStatus::Gone => Some(format!(
                     "the block store of host {host} is not the one with its {}: a disk is missing, was emptied or \
                      is damaged",
-                    self.wording("copy", "replica")
+                    "replica"
                 )),
             }
         });
@@ -182,7 +179,7 @@ impl PoolState {
     pub(crate) fn has_only_flushed_writes(&self, volume: &Volume) -> bool {
         let members = self.admissible_members(volume);
         let has = |status| members.iter().any(|member| self.member_status(volume, member) == status);
-        self.has_feature(Feature::FlushedBoots)
+        !self.replays(OldRule::WaitForDownReplicas)
             && self.inventory_wait_reason(volume).is_none()
             && has(MemberStatus::Flushed)
             && has(MemberStatus::Away)
@@ -191,7 +188,7 @@ impl PoolState {
 
     /// Checks that a volume has a replica from which a new owner can start.
     pub(crate) fn check_available(&self, volume: &Volume) -> Result<(), Rejection> {
-        match self.why_unavailable(volume).filter(|_| self.has_feature(Feature::ProvedCopies)) {
+        match self.why_unavailable(volume).filter(|_| !self.replays(OldRule::UnprovedReplicas)) {
             Some(problem) => {
                 let volume = volume.name.clone();
                 Err(Rejection::Volume(VolumeRejection::VolumeUnavailable { volume, problem }))

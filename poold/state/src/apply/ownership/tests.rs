@@ -69,7 +69,7 @@ fn stop(pool: &mut Pool, vm: VmId) {
 }
 
 fn start(vm: VmId, host: HostId) -> Command {
-    Command::Vm(VmCommand::StartVm { vm, host: Some(host) })
+    Command::Vm(VmCommand::start(vm, Some(host)))
 }
 
 /// Applies a host's report that its store has lost its in-sync replica of a volume.
@@ -116,7 +116,7 @@ fn without_any_of_its_stores_a_volume_is_not_opened_and_says_what_is_missing_unt
     let name = || "monday".to_owned();
     let snapshots: [Command; 2] = [
         VolumeCommand::TakeSnapshot { volume, name: name() }.into(),
-        VmCommand::SnapshotVm { vm, name: name(), freeze: true }.into(),
+        VmCommand::snapshot(vm, name(), true).into(),
     ];
     for snapshot in snapshots {
         assert_eq!(pool.reject(snapshot), "VOLUME_UNAVAILABLE");
@@ -296,19 +296,6 @@ fn no_replica_is_made_where_a_host_holds_other_data_of_the_volume() {
 }
 
 #[test]
-fn below_its_level_every_host_decides_as_the_released_version_does() {
-    let mut pool = Pool::at_level(2, crate::features::OLDEST);
-    let hosts = pool.hosts();
-    hosts.iter().for_each(|host| serve(&mut pool, *host, "first", "log"));
-    let vm = pool.stopped_vm("web", HaPolicy::Restart);
-    hosts.iter().for_each(|host| serve(&mut pool, *host, "second", "other"));
-    pool.accept(start(vm, hosts[0]));
-    assert!(pool.disk(vm).isr.iter().all(|member| pool.state.is_current(member)));
-    let volume = pool.disk(vm).id;
-    assert_eq!(denies(&mut pool, volume, hosts[0]), Err("NOT_IN_ISR"));
-}
-
-#[test]
 fn a_volume_that_nobody_has_opened_yet_opens_on_whatever_disks_its_hosts_have_now() {
     let (mut pool, hosts) = pool_of(2);
     let vm = pool.stopped_vm("web", HaPolicy::Restart);
@@ -330,8 +317,8 @@ fn a_volume_that_nobody_has_opened_yet_opens_on_whatever_disks_its_hosts_have_no
 }
 
 /// Returns a pool in which the first two hosts have lost power, and the third is down with every write of a VM's disk.
-fn after_blackout(level: u32, prepare: impl FnOnce(&mut Pool, VmId)) -> (Pool, VmId, VolumeId) {
-    let mut pool = Pool::at_level(4, level);
+fn after_blackout(prepare: impl FnOnce(&mut Pool, VmId)) -> (Pool, VmId, VolumeId) {
+    let mut pool = Pool::new(4);
     pool.hosts().into_iter().for_each(|host| serve(&mut pool, host, "first", &host.to_string()));
     let (vm, disk) = used_vm(&mut pool);
     let hosts = in_sync(&pool, disk);
@@ -346,14 +333,12 @@ fn after_blackout(level: u32, prepare: impl FnOnce(&mut Pool, VmId)) -> (Pool, V
 fn after_a_blackout_a_guest_boots_without_the_host_that_stays_down() {
     for place in [0, 2] {
         let boots = |pool: &mut Pool, vm| _ = pool.start(vm, Some(in_sync(pool, pool.disk(vm).id)[place]));
-        let (mut pool, _, disk) = after_blackout(7, boots);
+        let (mut pool, _, disk) = after_blackout(boots);
         assert_eq!((why(&pool, disk).as_str(), in_sync(&pool, disk).len()), ("", 2));
         assert!(pool.state.events.iter().any(|event| event.message.contains("unflushed ones may be lost")));
         assert_eq!(pool.plan(), []);
-        let (older, _, disk) = after_blackout(6, boots);
-        assert!(why(&older, disk).contains("latest writes"));
     }
-    let (mut pool, vm, disk) = after_blackout(7, |_, _| {});
+    let (mut pool, vm, disk) = after_blackout(|_, _| {});
     let export =
         VolumeCommand::ExportVolume { volume: disk, host: in_sync(&pool, disk)[0], key: TransferKey(1) };
     assert_eq!(pool.reject(export.into()), "VOLUME_UNAVAILABLE");
@@ -363,7 +348,7 @@ fn after_a_blackout_a_guest_boots_without_the_host_that_stays_down() {
 
 #[test]
 fn a_running_guest_waits_for_the_replica_with_its_unflushed_writes() {
-    let (pool, vm, disk) = after_blackout(7, |pool, vm| {
+    let (pool, vm, disk) = after_blackout(|pool, vm| {
         let replicas = in_sync(pool, pool.disk(vm).id);
         pool.start(vm, pool.hosts().into_iter().find(|host| !replicas.contains(host)));
         pool.runs(vm);

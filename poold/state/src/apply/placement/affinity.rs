@@ -15,10 +15,7 @@ use types::{GroupId, HostId, VmId, settings::GroupSetting};
 impl Change<'_> {
     fn describe_members(&self, group: &Group) -> String {
         let (vms, hosts) = (group.vms.len(), group.hosts.len());
-        self.state.wording(
-            format!("{vms} VMs and {hosts} hosts"),
-            format!("{} and {}", counted(vms, "VM"), counted(hosts, "host")),
-        )
+        format!("{} and {}", counted(vms, "VM"), counted(hosts, "host"))
     }
 
     pub(crate) fn create_group(&mut self, create: &CreateGroup) -> Applied {

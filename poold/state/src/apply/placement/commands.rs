@@ -1,13 +1,11 @@
-//! Handler, feature and audit action of each group and cluster command.
+//! Handler and audit action of each group and cluster command.
 
-use crate::state::GroupRule;
 use crate::{
     apply::{
         Applied, Change,
         audit::{Action, host, vm},
     },
     command::{ClusterCommand, GroupCommand},
-    features::Feature,
     state::PoolState,
 };
 
@@ -19,16 +17,6 @@ impl Change<'_> {
             GroupCommand::DeleteGroup { group } => self.delete_group(*group),
             GroupCommand::SetGroup(set) => self.set_group(set),
         }
-    }
-}
-
-/// Returns the pool feature that introduced a group command.
-pub(crate) fn group_feature(command: &GroupCommand) -> Feature {
-    match command {
-        GroupCommand::CreateGroup(create) if create.rule == GroupRule::ZoneAntiAffinity => Feature::ZoneRules,
-        GroupCommand::SetGroup(set) if set.rule == Some(GroupRule::ZoneAntiAffinity) => Feature::ZoneRules,
-        GroupCommand::SetGroup(_) => Feature::Changes,
-        _ => Feature::Base,
     }
 }
 

@@ -4,10 +4,10 @@
 //! settings that change later don't affect a running guest. A host that has not reported its CPU yet is assumed to be
 //! compatible; the VM process refuses to run if a feature is missing.
 
+use crate::replay::OldRule;
 use crate::{
     PoolState,
     apply::{Applied, Change},
-    features::Feature,
     outcome::Outcome,
     rejection::Rejection,
     spec::VmSpec,
@@ -36,24 +36,11 @@ impl PoolState {
             return CpuFeatures::default();
         }
         let (profile, common) = (self.cpu_profile(&vm.spec), self.common_cpu(host.cluster));
-        if self.has_feature(Feature::ConsistentCpus) {
-            profile.resolve_consistent(&host.cpu.features, &common, vm.spec.cpu_level)
-        } else {
+        if self.replays(OldRule::InconsistentCpus) {
             profile.resolve(&host.cpu.features, &common)
+        } else {
+            profile.resolve_consistent(&host.cpu.features, &common, vm.spec.cpu_level)
         }
-    }
-
-    /// Adapts a new template's settings if the pool's feature level can't store a required CPU level. The CPU level is
-    /// dropped, and a CPU profile below that level is raised to the level's profile.
-    #[must_use]
-    pub fn with_storable_cpu_level(&self, mut spec: VmSpec) -> VmSpec {
-        if !self.has_feature(Feature::ConsistentCpus)
-            && let Some(needed) = spec.cpu_level.take()
-            && self.cpu_profile(&spec).level().is_some_and(|level| level < needed)
-        {
-            spec.cpu_profile = Some(needed.profile());
-        }
-        spec
     }
 
     /// Returns a rejection if `host` lacks CPU features that the VM needs to boot.
@@ -142,7 +129,7 @@ impl Change<'_> {
 mod tests {
     use crate::command::{Govern, HostCommand, PoolChange, RestartCause, VmCommand};
     use crate::{Command, fixture::Pool, rejection::Rejection, state::HaPolicy};
-    use crate::{spec::VmSpec, state::NewTemplate};
+
     use types::{CpuFeatures, CpuLevel, CpuProfile, HostCpu, HostId, MachineVersion, Mitigations};
 
     /// Returns an x86-64-v3 CPU with the bits of `more` added to its first feature word.
@@ -204,11 +191,8 @@ mod tests {
         let (mut pool, hosts) = pool([old, cpu(0)]);
         pool.accept(set(CpuProfile::Level3));
         let vm = pool.stopped_vm("web", HaPolicy::Restart);
-        assert_eq!(
-            pool.reject(Command::Vm(VmCommand::StartVm { vm, host: Some(hosts[0]) })),
-            "CPU_LACKS_FEATURES"
-        );
-        pool.accept(Command::Vm(VmCommand::StartVm { vm, host: None }));
+        assert_eq!(pool.reject(Command::Vm(VmCommand::start(vm, Some(hosts[0])))), "CPU_LACKS_FEATURES");
+        pool.accept(Command::Vm(VmCommand::start(vm, None)));
         assert_eq!(pool.state.vm(vm).unwrap().placement, Some(hosts[1]));
     }
 
@@ -228,8 +212,7 @@ mod tests {
 
         host.features.mitigations = Mitigations { words: [0, 1 << 5, 6] };
         let report = |id| Command::Host(HostCommand::SetHostCpu { host: id, cpu: host });
-        assert_eq!(pool.reject(report(hosts[0])), "LEVEL_TOO_LOW");
-        pool.state.settings.feature_level = 6;
+        pool.state.settings.feature_level = 7;
         for id in &hosts {
             pool.accept(report(*id));
         }
@@ -255,38 +238,12 @@ mod tests {
             let vm = pool.stopped_vm("alma", HaPolicy::Restart);
             let change = pool.set_vm(vm, |spec| spec.cpu_level = Some(CpuLevel::V3));
             pool.accept(change);
-            let start = |host| Command::Vm(VmCommand::StartVm { vm, host });
+            let start = |host| Command::Vm(VmCommand::start(vm, host));
             assert_eq!(pool.reject(start(Some(hosts[0]))), "CPU_LACKS_FEATURES");
             pool.accept(start(None));
             assert_eq!(pool.vm(vm).placement, Some(hosts[1]));
             assert!(pool.vm(vm).cpu.missing_in(&old.features).contains(&"avx2".to_owned()), "{profile}");
         }
-    }
-
-    #[test]
-    fn below_level_6_a_template_that_needs_a_level_gets_its_profile_instead_of_a_lower_one() {
-        let mut pool = Pool::at_level(2, 5);
-        let vm = pool.stopped_vm("alma", HaPolicy::Restart);
-        let change = pool.set_vm(vm, |spec| spec.cpu_level = Some(CpuLevel::V3));
-        assert_eq!(pool.reject(change), "LEVEL_TOO_LOW");
-        let spec = VmSpec { cpu_level: Some(CpuLevel::V3), ..pool.vm(vm).spec.clone() };
-        let template = NewTemplate {
-            name: "alma".into(),
-            user: String::new(),
-            spec: spec.clone(),
-            source: None,
-            automatic: false,
-        };
-        assert_eq!(pool.state.check_new_template(&template).unwrap_err().reason_code(), "LEVEL_TOO_LOW");
-        let stored = |pool: &Pool| {
-            let stored = pool.state.with_storable_cpu_level(spec.clone());
-            (stored.cpu_profile, stored.cpu_level)
-        };
-        assert_eq!(stored(&pool), (None, None));
-        pool.accept(set(CpuProfile::Level2Aes));
-        assert_eq!(stored(&pool), (Some(CpuProfile::Level3), None));
-        pool.state.settings.feature_level = 6;
-        assert_eq!(stored(&pool), (None, Some(CpuLevel::V3)));
     }
 
     #[test]

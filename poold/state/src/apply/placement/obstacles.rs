@@ -5,7 +5,6 @@
 
 use crate::{
     apply::{PlacementPurpose, Reserved},
-    features::Feature,
     plural::counted,
     rejection::{PlacementRejection, Rejection},
     state::{Desired, HostMaintenance, PoolState, Vm},
@@ -43,17 +42,13 @@ impl PoolState {
         search: PlacementPurpose,
         reserved: &BTreeMap<HostId, Reserved>,
     ) -> Rejection {
-        let needed = search.needs(vm).memory;
-        if !self.has_feature(Feature::NamedObstacles) {
-            return Rejection::NoHostFits { vm: vm.name.clone(), needed };
-        }
         let mut hosts = self.obstacles_elsewhere(vm, search, reserved);
         hosts.sort_by_key(Vec::len);
         let remedy = hosts.first().and_then(|obstacles| obstacles.first()).map(Rejection::remedy);
         let sentence = |obstacles: &Vec<Rejection>| {
-            obstacles.iter().map(|it| self.rejection_text(it)).collect::<Vec<_>>().join(", and ")
+            obstacles.iter().map(|it| it.to_string()).collect::<Vec<_>>().join(", and ")
         };
-        let mut obstacles = abbreviate(self, hosts.iter().map(sentence), "host");
+        let mut obstacles = abbreviate(hosts.iter().map(sentence), "host");
         if obstacles.is_empty() {
             obstacles.push("there is none".to_owned());
         }
@@ -167,25 +162,18 @@ impl PoolState {
     /// Combines the VMs that block a host's drain into one rejection.
     pub(crate) fn drain_rejection(&self, host: HostId, stays: &[DrainBlocker]) -> Option<Rejection> {
         let first = stays.first()?;
-        let reasons = abbreviate(self, stays.iter().map(|stay| stay.obstacle.to_string()), "VM");
+        let reasons = abbreviate(stays.iter().map(|stay| stay.obstacle.to_string()), "VM");
         let remedy = first.obstacle.remedy();
         Some(PlacementRejection::Stays { host: self.host_name(host), reasons, remedy }.into())
     }
 }
 
 /// Returns the first `LISTED_MAX` sentences, followed by a count of the omitted ones.
-fn abbreviate(
-    state: &PoolState,
-    sentences: impl ExactSizeIterator<Item = String>,
-    kind: &str,
-) -> Vec<String> {
+fn abbreviate(sentences: impl ExactSizeIterator<Item = String>, kind: &str) -> Vec<String> {
     let more = sentences.len().saturating_sub(LISTED_MAX);
     let mut listed: Vec<String> = sentences.take(LISTED_MAX).collect();
     if more > 0 {
-        listed.push(state.wording(
-            format!("the same or more for {more} other {kind}s"),
-            format!("{} not listed", counted(more, &format!("more {kind}"))),
-        ));
+        listed.push(format!("{} not listed", counted(more, &format!("more {kind}"))));
     }
     listed
 }

@@ -5,9 +5,9 @@
 //! operator.
 
 use super::{cpu_profiles, huge_pages, qemu::qemu_obstacles, reservations::Reserved};
+use crate::replay::OldRule;
 use crate::{
     apply::{network::host_reports::unready_networks, placement::migration_limits::MigrationCounts},
-    features::Feature,
     limits::{STORE_FILLED_PERCENT, STORE_STEP_PERCENT},
     rejection::{ClusterRejection, MemoryRejection, NetworkRejection, PcRejection, Rejection, VmRejection},
     spec::VmSpec,
@@ -356,7 +356,7 @@ impl PoolState {
             .filter(Store::takes_replicas)
             .map(|store| (store.id(), (store.space(), 0_usize, 0_u64)))
             .collect();
-        let counts_sizes = self.has_feature(Feature::ReplicaMoves);
+        let counts_sizes = !self.replays(OldRule::PlacementByHost);
         for volume in self.volumes.values() {
             for replica in &volume.replicas {
                 let Some((space, count, provisioned)) = loads.get_mut(replica) else { continue };
@@ -382,7 +382,7 @@ impl PoolState {
     #[must_use]
     pub fn outgrows(&self, size: ByteCount, store: StoreId) -> bool {
         let space = self.store(store).and_then(|store| store.space());
-        self.has_feature(Feature::WholeDisks) && space.is_some_and(|space| space.capacity < size)
+        !self.replays(OldRule::UncheckedDiskSizes) && space.is_some_and(|space| space.capacity < size)
     }
 
     /// Returns how many of `replicas` are in the same zone as `store`.

@@ -125,12 +125,20 @@ impl Change<'_> {
         Ok(started)
     }
 
-    pub(crate) fn stop_vm_in_order(&mut self, id: VmId) -> Applied {
-        let vm = self.state.vm(id)?;
-        let is_stopping = vm.desired == Desired::Stopped;
-        let stopped = self.stop_vm(id, StopMode::Clean)?;
+    pub(crate) fn request_stop(
+        &mut self,
+        id: VmId,
+        mode: StopMode,
+        within_s: Option<u32>,
+        in_order: bool,
+    ) -> Applied {
+        let is_stopping = self.state.vms.get(&id).is_some_and(|vm| vm.desired == Desired::Stopped);
+        let stopped = match within_s {
+            Some(seconds) => self.stop_vm_within(id, seconds),
+            None => self.stop_vm(id, mode),
+        }?;
         // A VM that is already stopping or stopped is not delayed by its group's start order.
-        if is_stopping || self.state.vm(id)?.placement.is_none() {
+        if !in_order || is_stopping || self.state.vm(id)?.placement.is_none() {
             return Ok(stopped);
         }
         let Some((group, _)) = self.state.order_of(id) else { return Ok(stopped) };
@@ -163,12 +171,8 @@ impl Change<'_> {
             return Ok(());
         };
         let (silent, group) = (silent.name.clone(), group.name.clone());
-        let message = self.state.wording(
-            format!(
-                "started without vm {silent}, which group {group} starts before it: that does not answer"
-            ),
-            format!("started without waiting for vm {silent} of group {group}, which does not respond"),
-        );
+        let message =
+            format!("started without waiting for vm {silent} of group {group}, which does not respond");
         self.vm_event(EventKind::VmRunning, id, message);
         Ok(())
     }

@@ -8,9 +8,9 @@
 //! The leader starts one copy at a time, based only on the pool state. A copy belongs to a template version and is
 //! deleted with it, or when the pool has shrunk too much to need it.
 
+use crate::replay::OldRule;
 use crate::{
     apply::{Applied, Change, find_mut},
-    features::Feature,
     limits::{CONTAINERS_PER_IMAGE_COPY, TEMPLATE_COPY_HOSTS, TEMPLATE_COPY_RETRY_MS},
     outcome::Outcome,
     rejection::{ObjectKind, Rejection, TemplateRejection},
@@ -65,7 +65,7 @@ impl PoolState {
 
     /// Returns how many copies of a template fit on distinct disks, among those that `count`.
     fn disk_sets<'a>(&'a self, counts: impl Fn(&Store<'a>) -> bool) -> usize {
-        if self.disks.is_empty() || !self.has_feature(Feature::ReplicaMoves) {
+        if self.disks.is_empty() || self.replays(OldRule::PlacementByHost) {
             return 0;
         }
         self.stores().filter(counts).count() / self.default_replicas() as usize
@@ -239,7 +239,7 @@ impl PoolState {
         let volumes: Vec<&Volume> =
             version.sets().filter_map(|disks| self.volumes_of(disks)).flatten().collect();
         let counts = |store: &StoreId| {
-            !self.has_feature(Feature::ReplicaMoves) || volumes.iter().any(|it| it.replicas.contains(store))
+            self.replays(OldRule::PlacementByHost) || volumes.iter().any(|it| it.replicas.contains(store))
         };
         let stores = self.hosts_of_version(version).into_iter().flat_map(|host| self.stores_of(host));
         stores.map(|store| store.id()).filter(counts).collect()

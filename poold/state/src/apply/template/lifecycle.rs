@@ -1,12 +1,12 @@
 //! Applies commands for VM templates: import, deletion, creating VMs from them, and managing their volumes. The
 //! provisioning steps are in a separate module.
 
+use crate::replay::OldRule;
 use crate::{
     apply::{
         Applied, Change, check_name, check_object_limit, check_range, find_mut, volume::lifecycle::check_size,
     },
     command::{CreateVm, TransferEnd},
-    features::Feature,
     limits::{LOGIN_BYTES_MAX, TEMPLATE_SOURCE_BYTES_MAX, VMS_MAX},
     outcome::Outcome,
     rejection::{Field, ObjectKind, Rejection, TemplateRejection, VolumeRejection},
@@ -42,15 +42,9 @@ impl PoolState {
     /// Fails if the name is invalid, a value is out of range, or the template limit is reached.
     pub fn check_new_template(&self, new: &NewTemplate) -> Result<(), Rejection> {
         let NewTemplate { name, user, spec, source, automatic } = new;
-        self.check_feature(Feature::Templates)?;
-        if spec.cpu_level.is_some() {
-            self.check_feature(Feature::ConsistentCpus)?;
-        }
-        if spec.pc.is_some() {
-            self.check_feature(Feature::Q35)?;
-        }
-        if spec.container.is_some() || *automatic {
-            self.check_feature(Feature::Containers)?;
+        if self.replays(OldRule::PlainTemplates) && (spec.cpu_level.is_some() || *automatic) {
+            let (needed, present) = (OldRule::PlainTemplates.ended_at(), self.settings.feature_level);
+            return Err(crate::GovernRejection::LevelTooLow { needed, present }.into());
         }
         let texts = source.iter().flat_map(|it| [&it.system, &it.entry, &it.checksum]);
         let source_bytes = texts.map(|text| text.len() as u64).sum();

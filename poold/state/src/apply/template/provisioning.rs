@@ -96,10 +96,7 @@ impl PoolState {
                 DiskStep::SnapshotSource(source)
                     if !self.source_is_quiescent(source, provisioning.disks.len()) =>
                 {
-                    return Step::Abort(self.wording(
-                        "the VM went on before all its disks were kept",
-                        "the VM resumed before all its disks were snapshotted",
-                    ));
+                    return Step::Abort("the VM resumed before all its disks were snapshotted");
                 }
                 step => return Step::Disk(position, step),
             }
@@ -180,7 +177,7 @@ impl Change<'_> {
             Err(problem) => {
                 *self.state = before;
                 self.ordinal = ordinal;
-                let problem = self.state.rejection_text(&problem);
+                let problem = problem.to_string();
                 self.abort_provisioning(task, TaskState::Failed { problem })
             }
         }

@@ -184,7 +184,7 @@ fn a_template_of_a_running_vm_shares_nothing_that_could_change() {
         assert_eq!(pool.reject(command), "VOLUME_OF_TEMPLATE");
     }
     let image = pool.kernel;
-    pool.accept(VmCommand::StopVm { vm: web, mode: crate::state::StopMode::Force }.into());
+    pool.accept(VmCommand::stop(web, crate::state::StopMode::Force).into());
     let epoch = pool.epoch(web);
     let reason = crate::command::StopReason::Requested;
     pool.accept(VmCommand::VmStopped { vm: web, epoch, reason }.into());
@@ -235,14 +235,6 @@ fn what_can_not_be_made_is_refused_before_anything_is_made() {
     assert_eq!(refused(|vm| vm.name = "no name".into()), "BAD_NAME");
     assert_eq!(pool.reject(from_template(template, 2, new_vm(&pool, "new"))), "TEMPLATE_VERSION_NOT_FOUND");
     assert_eq!(pool.state.volumes.len(), before);
-
-    // At feature level 5, creation is rejected if a volume already has the new disk's name. From level 6 on, the disk
-    // would get another name.
-    let mut pool = Pool::at_level(3, 5);
-    let template = golden(&mut pool);
-    pool.volume("web-disk0");
-    assert_eq!(pool.reject(from_template(template, 1, new_vm(&pool, "web"))), "NAME_TAKEN");
-    assert_eq!(pool.state.volumes.len(), before + 1);
 }
 
 #[test]
@@ -515,13 +507,4 @@ fn a_template_is_updated_once_a_week_by_one_leader() {
     golden(&mut pool);
     assert_eq!(due(&pool), 0);
     assert_eq!(pool.reject(step(UpdateStep::Begun)), "TEMPLATE_UPDATE_NOT_DUE");
-}
-
-#[test]
-fn below_its_level_a_pool_has_no_templates() {
-    let mut pool = Pool::at_level(1, 4);
-    let web = pool.stopped_vm("web", HaPolicy::Restart);
-    let template = new_template(&pool, "golden");
-    let refused = pool.apply(TemplateCommand::TemplateFromVm { vm: web, template }.into()).unwrap_err();
-    assert_eq!(refused.reason_code(), "LEVEL_TOO_LOW");
 }

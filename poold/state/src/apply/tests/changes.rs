@@ -7,7 +7,6 @@ use crate::{
         CreateNetwork, GroupCommand, HostCommand, IsrChange, NetworkCommand, NewGateway, NewSubnet,
         RemoveMode, SetGroup, SetNetwork, SetVolume, VmCommand, VolumeCommand,
     },
-    features::OLDEST,
     fixture::{GIB, Pool, hosts_of, incarnation},
     spec::NicSpec,
     state::{GroupRule, GroupStrength, HaPolicy, Ipv6Mode, NetworkAddressing, NetworkLink, StoreSpace},
@@ -98,7 +97,6 @@ fn replicas_that_are_missing_come_one_after_the_other_as_well() {
         (data.replicas.len(), data.isr.len(), data.min_isr())
     };
     assert_eq!(regrow(&mut Pool::new(3)), (2, 1, 1));
-    assert_eq!(regrow(&mut Pool::at_level(3, OLDEST)), (3, 1, 2), "hosts of that level let writes wait");
 }
 
 #[test]
@@ -180,9 +178,6 @@ fn a_number_of_replicas_that_can_not_be_is_refused() {
     assert_eq!(pool.reject(replicas(id, 3)), "NO_HOST_HAS_SPACE");
     assert_eq!(pool.reject(replicas(VolumeId(9_999), 2)), "VOLUME_NOT_FOUND");
     pool.accept(replicas(id, 2));
-    let mut old = Pool::at_level(3, OLDEST);
-    let id = disk_in_use(&mut old, 1);
-    assert_eq!(old.reject(replicas(id, 2)), "LEVEL_TOO_LOW");
 }
 
 #[test]
@@ -307,7 +302,7 @@ fn what_would_cut_a_running_vm_off_waits_until_it_has_stopped() {
     let told = pool.state.resolve_network("office").expect("its new name").clone();
     assert_eq!((told.notified_ms, told.addressing.as_ref().map(|it| it.dns.len())), (pool.now_ms, Some(1)));
 
-    pool.accept(VmCommand::StopVm { vm, mode: crate::state::StopMode::Force }.into());
+    pool.accept(VmCommand::stop(vm, crate::state::StopMode::Force).into());
     let (epoch, reason) = (pool.epoch(vm), crate::command::StopReason::Poweroff);
     pool.accept(VmCommand::VmStopped { vm, epoch, reason }.into());
     pool.accept(set(SetNetwork { link: Some(vlan.clone()), ..nothing(lan) }));

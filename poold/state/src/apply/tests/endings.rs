@@ -131,7 +131,7 @@ fn begin(kind: &str) -> (Pool, TaskId) {
         }
         "stop" => {
             let vm = running(&mut pool);
-            task_of(&mut pool, Command::Vm(VmCommand::StopVm { vm, mode: StopMode::Clean }))
+            task_of(&mut pool, Command::Vm(VmCommand::stop(vm, StopMode::Clean)))
         }
         "reboot" => {
             let vm = running(&mut pool);
@@ -218,7 +218,7 @@ fn begin_with_volume(kind: &str, pool: &mut Pool, key: TransferKey) -> TaskId {
         }
         "snapshot-vm" | "revert-vm" => {
             let vm = pool.stopped_vm("web", HaPolicy::Restart);
-            let take = VmCommand::SnapshotVm { vm, name: "monday".into(), freeze: true };
+            let take = VmCommand::snapshot(vm, "monday".into(), true);
             if kind == "revert-vm" {
                 let snapshot = VmSnapshotId(task_of(pool, take.into()).0);
                 settle(pool);

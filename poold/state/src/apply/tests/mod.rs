@@ -4,7 +4,6 @@
 mod changes;
 mod endings;
 mod random;
-mod released;
 mod size;
 mod status;
 

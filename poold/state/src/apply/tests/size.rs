@@ -38,8 +38,8 @@ fn a_pool_of_two_thousand_vms_stays_small() {
     const ROUNDS: usize = 200;
     for _ in 0..ROUNDS {
         for command in [
-            Command::Vm(VmCommand::StartVm { vm, host: None }),
-            Command::Vm(VmCommand::StopVm { vm, mode: crate::state::StopMode::Force }),
+            Command::Vm(VmCommand::start(vm, None)),
+            Command::Vm(VmCommand::stop(vm, crate::state::StopMode::Force)),
         ] {
             let entry = pool.entry(command);
             pool.state.apply(pool.state.revision + 1, &entry).expect("it fits");

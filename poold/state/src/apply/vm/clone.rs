@@ -1,9 +1,9 @@
 //! VM cloning: snapshots each disk, clones the snapshots and creates the new VM, one step per log entry.
 
+use crate::replay::OldRule;
 use crate::{
     apply::{Applied, Change, check_name, check_object_limit},
     command::{CloneSource, CreateVm},
-    features::Feature,
     limits::{PLANNED_WORK_MS, VMS_MAX},
     outcome::Outcome,
     rejection::{ObjectKind, Rejection, VolumeRejection},
@@ -58,13 +58,7 @@ impl PoolState {
     fn next_step(&self, cloning: &VmCloning) -> Step {
         let kept = cloning.disks.iter().all(|disk| disk.snapshot().is_some());
         if !kept && !self.disks_are_quiescent(cloning.source, &cloning.spec) {
-            return Step::Abort(
-                self.wording(
-                    "the VM went on before all its disks were kept",
-                    "the VM resumed before all its disks were snapshotted",
-                )
-                .into(),
-            );
+            return Step::Abort("the VM resumed before all its disks were snapshotted".into());
         }
         if let Some(position) = cloning.disks.iter().position(|disk| disk.snapshot().is_none()) {
             return Step::Snapshot(position);
@@ -173,9 +167,7 @@ impl Change<'_> {
             Ok(outcome) => Ok(outcome),
             // Abort the VM clone if one of its steps was rejected. A rejected step changes no state, so the abort is
             // clean.
-            Err(problem) => {
-                self.abort_vm_clone(task, TaskState::Failed { problem: self.state.rejection_text(&problem) })
-            }
+            Err(problem) => self.abort_vm_clone(task, TaskState::Failed { problem: problem.to_string() }),
         }
     }
 
@@ -233,7 +225,7 @@ impl Change<'_> {
             // The clone inherits `SeedUse::Unread`, which means that the guest has no cloud-init. Otherwise the clone's
             // guest reads its own seed when it boots.
             let origin = self.state.vms.get(&cloning.source).map(|origin| origin.seed_use);
-            let is_copy = self.state.has_feature(Feature::OwnIdentities);
+            let is_copy = !self.state.replays(OldRule::SharedIdentities);
             let libtpms = firmware.and_then(|_| self.state.vms.get(&cloning.source)?.libtpms);
             let copy = self.vm_mut(vm)?;
             copy.libtpms = libtpms;

@@ -1,8 +1,8 @@
 //! Cloud-init seeds: a unique instance ID for each VM, and seed texts that are stored once and shared between VMs.
 
+use crate::replay::OldRule;
 use crate::{
     apply::{Applied, Change, check_range},
-    features::Feature,
     limits::{SEED_TEXT_BYTES_MAX, SEED_TEXTS_BYTES_MAX},
     outcome::Outcome,
     rejection::{Field, Rejection, TemplateRejection, VmRejection},
@@ -92,7 +92,7 @@ impl Change<'_> {
         before: &Vm,
         change: Option<&SeedChange>,
     ) -> Result<(), Rejection> {
-        if !self.state.has_feature(Feature::GuestSettings) || before.epoch == Epoch(0) {
+        if self.state.replays(OldRule::FixedGuestSettings) || before.epoch == Epoch(0) {
             return Ok(());
         }
         let vm = self.vm_mut(before.id)?;

@@ -1,23 +1,21 @@
-//! Handler, feature and audit action of each VM command.
+//! Handler and audit action of each VM command.
 
 use crate::{
     apply::{
         Applied, Change,
         audit::{Action, vm},
     },
-    command::{StopReason, VmCommand},
-    features::Feature,
+    command::VmCommand,
     state::PoolState,
 };
 
 impl Change<'_> {
     pub(crate) fn dispatch_vm(&mut self, command: &VmCommand) -> Applied {
-        match command {
+        match &*command.combined() {
             VmCommand::CreateVm(create) => self.create_vm(create),
             VmCommand::CreateVmWithDisk { vm, size, more } => self.create_vm_with_disk(vm, *size, more),
             VmCommand::AddVmDisk { vm, size } => self.add_vm_disk(*vm, *size),
             VmCommand::ForgetVmPassword { vm } => self.forget_vm_password(*vm),
-            VmCommand::StartVmForViewer { vm, host } => self.start_vm_for_viewer(*vm, *host),
             VmCommand::ChangeVmMedia { vm, epoch } => self.change_vm_media(*vm, *epoch),
             VmCommand::CloneVm { vm, name, disks } => self.clone_vm(*vm, name, *disks),
             VmCommand::StepVmClone { task } => self.step_vm_clone(*task),
@@ -27,9 +25,12 @@ impl Change<'_> {
             }
             VmCommand::DeleteVm { vm } => self.delete_vm(*vm),
             VmCommand::DeleteVmWithDisks { vm } => self.delete_vm_with_disks(*vm),
-            VmCommand::StartVm { vm, host } => self.start_vm(*vm, *host),
-            VmCommand::StopVm { vm, mode } => self.stop_vm(*vm, *mode),
-            VmCommand::StopVmWithin { vm, seconds } => self.stop_vm_within(*vm, *seconds),
+            VmCommand::StartVm { vm, host, in_order, for_viewer } => {
+                self.request_start(*vm, *host, *in_order, *for_viewer)
+            }
+            VmCommand::StopVm { vm, mode, within_s, in_order } => {
+                self.request_stop(*vm, *mode, *within_s, *in_order)
+            }
             VmCommand::RebootVm { vm, mode } => self.reboot_vm(*vm, *mode),
             VmCommand::PauseVm { vm } => self.pause_vm(*vm),
             VmCommand::ResumeVm { vm } => self.resume_vm(*vm),
@@ -39,7 +40,9 @@ impl Change<'_> {
             VmCommand::RestartVm { vm, expect_epoch, cause } => self.restart_vm(*vm, *expect_epoch, cause),
             VmCommand::VmShortOfSpace { vm, epoch, volumes } => self.vm_short_of_space(*vm, *epoch, volumes),
             VmCommand::VmSeedRead { vm, epoch } => self.vm_seed_read(*vm, *epoch),
-            VmCommand::SnapshotVm { vm, name, freeze } => self.snapshot_vm(*vm, name, *freeze),
+            VmCommand::SnapshotVm { vm, name, freeze, memory, description } => {
+                self.snapshot_vm_with_description(*vm, (name, description), *freeze, *memory)
+            }
             VmCommand::StepVmSnapshot { task } => self.step_vm_snapshot(*task),
             VmCommand::VmSnapshotTaken(taken) => self.vm_snapshot_taken(taken),
             VmCommand::DeleteVmSnapshot { snapshot } => self.delete_vm_snapshot(*snapshot),
@@ -48,12 +51,9 @@ impl Change<'_> {
                 self.clone_vm_snapshot(*snapshot, name, *disks)
             }
             VmCommand::VmStaysFrozen { vm, epoch } => self.vm_stays_frozen(*vm, *epoch),
-            VmCommand::StartVmInOrder { vm } => self.start_vm_in_order(*vm, None),
-            VmCommand::StopVmInOrder { vm } => self.stop_vm_in_order(*vm),
             VmCommand::GuestAgentResponded { vm, epoch } => self.vm_answers(*vm, *epoch),
             VmCommand::SuspendVm { vm } => self.suspend_vm(*vm),
             VmCommand::WakeVm { vm, host, discard } => self.wake_vm(*vm, *host, *discard),
-            VmCommand::SnapshotVmWithMemory { vm, name } => self.snapshot_vm_with_memory(*vm, name),
             VmCommand::VmMemoryMoved(report) => self.vm_memory_moved(report),
             VmCommand::PlugVmDisk { vm, epoch, volume } => self.plug_vm_disk(*vm, *epoch, *volume),
             VmCommand::VmDiskReleased { vm, epoch, volume } => self.vm_disk_released(*vm, *epoch, *volume),
@@ -68,81 +68,30 @@ impl Change<'_> {
             VmCommand::OpenImportDisk { vm, disk, host } => self.open_import_disk(*vm, *disk, *host),
             VmCommand::RecordImport { vm, disks, import } => self.record_import(*vm, disks, import),
             VmCommand::EndImportPass { vm, disks, is_last } => self.end_import_pass(*vm, disks, *is_last),
-            VmCommand::SnapshotVmWithDescription { vm, name, freeze, memory, description } => {
-                self.snapshot_vm_with_description(*vm, (name, description), *freeze, *memory)
-            }
             VmCommand::ImportVm { vm, disks } => self.import_vm(vm, disks),
             VmCommand::CloneVmWithSeed { source, name, disks, seed } => {
                 self.clone_vm_with_seed(*source, name, *disks, seed)
             }
             VmCommand::RecordVmKeys { vm, keys, replace } => self.record_vm_keys(*vm, keys, *replace),
             VmCommand::RecoverVm { vm, expect_epoch, host } => self.recover_vm(*vm, *expect_epoch, *host),
+            VmCommand::StartVmForViewer { .. }
+            | VmCommand::StartVmInOrder { .. }
+            | VmCommand::StopVmWithin { .. }
+            | VmCommand::StopVmInOrder { .. }
+            | VmCommand::SnapshotVmWithMemory { .. }
+            | VmCommand::SnapshotVmWithDescription { .. } => unreachable!("`combined` has replaced it"),
         }
-    }
-}
-
-/// Returns the pool feature that introduced a VM command.
-pub(crate) fn vm_feature(command: &VmCommand) -> Feature {
-    match command {
-        VmCommand::SetVm(_) => Feature::VmSettings,
-        VmCommand::CreateVmWithDisk { .. }
-        | VmCommand::StartVmForViewer { .. }
-        | VmCommand::OpenVmScreen { .. }
-        | VmCommand::ChangeVmMedia { .. } => Feature::Q35,
-        VmCommand::ExecInContainer { .. } => Feature::Containers,
-        VmCommand::VmShortOfSpace { .. } => Feature::GuestTroubles,
-        VmCommand::VmSeedRead { .. } => Feature::ReadSeeds,
-        VmCommand::SnapshotVm { .. }
-        | VmCommand::StepVmSnapshot { .. }
-        | VmCommand::VmSnapshotTaken(_)
-        | VmCommand::DeleteVmSnapshot { .. }
-        | VmCommand::RevertVm { .. }
-        | VmCommand::CloneVmSnapshot { .. }
-        | VmCommand::VmStaysFrozen { .. }
-        | VmCommand::ChangeVmLogin { .. } => Feature::VmSnapshots,
-        VmCommand::StartVmInOrder { .. }
-        | VmCommand::StopVmInOrder { .. }
-        | VmCommand::GuestAgentResponded { .. } => Feature::StartOrder,
-        VmCommand::SuspendVm { .. }
-        | VmCommand::WakeVm { .. }
-        | VmCommand::VmMemoryMoved(_)
-        | VmCommand::SnapshotVmWithMemory { .. } => Feature::Suspend,
-        VmCommand::PlugVmDisk { .. }
-        | VmCommand::PlugVmNic { .. }
-        | VmCommand::VmMemory { .. }
-        | VmCommand::VmNicReleased { .. }
-        | VmCommand::VmDiskReleased { .. }
-        | VmCommand::ForceUnplugVmDevices { .. } => Feature::PciBus,
-        VmCommand::BeginWarmImport { .. }
-        | VmCommand::OpenImportDisk { .. }
-        | VmCommand::RecordImport { .. }
-        | VmCommand::EndImportPass { .. }
-        | VmCommand::SnapshotVmWithDescription { .. } => Feature::WarmImports,
-        VmCommand::ImportVm { .. } => Feature::ImportedVms,
-        VmCommand::CloneVmWithSeed { .. }
-        | VmCommand::RecordVmKeys { .. }
-        | VmCommand::ForgetVmPassword { .. } => Feature::GuestSettings,
-        VmCommand::AddVmDisk { .. } => Feature::ProvisioningOptions,
-        VmCommand::DeleteVmWithDisks { .. } => Feature::ReusableNames,
-        VmCommand::StopVmWithin { .. } | VmCommand::VmStopped { reason: StopReason::PowerCut, .. } => {
-            Feature::StopTimes
-        }
-        _ => Feature::Base,
     }
 }
 
 /// Returns the action and object for the audit log, or `None` if the command is not audited.
 pub(crate) fn describe_vm(state: &PoolState, command: &VmCommand) -> Option<Action> {
-    Some(match command {
+    Some(match &*command.combined() {
         VmCommand::CloneVm { name, .. } => ("vm.clone", format!("vm {name}")),
         VmCommand::CloneVmSnapshot { name, .. } | VmCommand::CloneVmWithSeed { name, .. } => {
             ("vm.clone", format!("vm {name}"))
         }
-        VmCommand::SnapshotVm { vm: id, name, .. }
-        | VmCommand::SnapshotVmWithDescription { vm: id, name, .. }
-        | VmCommand::SnapshotVmWithMemory { vm: id, name } => {
-            ("vm.snapshot", format!("{}@{name}", vm(state, *id)))
-        }
+        VmCommand::SnapshotVm { vm: id, name, .. } => ("vm.snapshot", format!("{}@{name}", vm(state, *id))),
         VmCommand::DeleteVmSnapshot { snapshot } => {
             ("vm.delete-snapshot", format!("snapshot {}", state.vm_snapshot_name(*snapshot)))
         }
@@ -165,12 +114,8 @@ pub(crate) fn describe_vm(state: &PoolState, command: &VmCommand) -> Option<Acti
         VmCommand::OpenVmScreen { vm: id } => ("vm.screen", vm(state, *id)),
         VmCommand::DeleteVm { vm: id } => ("vm.delete", vm(state, *id)),
         VmCommand::DeleteVmWithDisks { vm: id } => ("vm.delete-with-disks", vm(state, *id)),
-        VmCommand::StartVm { vm: id, .. }
-        | VmCommand::StartVmForViewer { vm: id, .. }
-        | VmCommand::StartVmInOrder { vm: id } => ("vm.start", vm(state, *id)),
-        VmCommand::StopVm { vm: id, .. }
-        | VmCommand::StopVmWithin { vm: id, .. }
-        | VmCommand::StopVmInOrder { vm: id } => ("vm.stop", vm(state, *id)),
+        VmCommand::StartVm { vm: id, .. } => ("vm.start", vm(state, *id)),
+        VmCommand::StopVm { vm: id, .. } => ("vm.stop", vm(state, *id)),
         VmCommand::RebootVm { vm: id, .. } => ("vm.reboot", vm(state, *id)),
         VmCommand::PauseVm { vm: id } => ("vm.pause", vm(state, *id)),
         VmCommand::SuspendVm { vm: id } => ("vm.suspend", vm(state, *id)),

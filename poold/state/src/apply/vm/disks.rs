@@ -1,9 +1,9 @@
 //! A VM's own disks: their names, their creation for an existing VM, and their deletion with the VM.
 
+use crate::replay::OldRule;
 use crate::{
     apply::{Applied, Change},
     command::SetVm,
-    features::Feature,
     rejection::Rejection,
     state::{PoolState, Snapshot, SnapshotState, TaskState, Vm, Volume},
 };
@@ -13,7 +13,7 @@ use types::{ByteCount, SnapshotId, VmId, VolumeId, names};
 impl PoolState {
     /// Returns the volume name for the disk at `position` of a VM.
     pub(crate) fn new_disk_name(&self, vm: &str, position: usize) -> String {
-        if !self.has_feature(Feature::ReusableNames) {
+        if self.replays(OldRule::FixedDiskNames) {
             return format!("{vm}-disk{position}");
         }
         let taken: BTreeSet<&str> = self.volumes.values().map(|volume| volume.name.as_str()).collect();
@@ -33,7 +33,7 @@ impl PoolState {
 impl Change<'_> {
     /// Records that `disks` were created together with the VM that the current log entry creates.
     pub(crate) fn mark_own_disks(&mut self, disks: impl Iterator<Item = VolumeId>) -> Result<(), Rejection> {
-        if self.state.has_feature(Feature::ReusableNames) {
+        if !self.state.replays(OldRule::FixedDiskNames) {
             for disk in disks {
                 self.volume_mut(disk)?.created_with = Some(VmId(self.index));
             }

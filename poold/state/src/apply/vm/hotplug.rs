@@ -101,11 +101,11 @@ impl Vm {
 
 impl Change<'_> {
     fn hot_plugged(&self) -> &'static str {
-        self.state.wording("added while it runs", "hot-plugged")
+        "hot-plugged"
     }
 
     fn hot_unplugged(&self) -> &'static str {
-        self.state.wording("removed while it runs", "hot-unplugged")
+        "hot-unplugged"
     }
 
     /// Hot-plugs a disk. Does nothing if the disk is no longer configured or hot-plug is not possible now.

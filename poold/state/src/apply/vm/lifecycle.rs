@@ -1,11 +1,12 @@
 //! Operator commands for VMs: create, delete, start, stop, reboot, pause and resume. Configuration changes are in a
 //! module of their own.
 
+use crate::features::Feature;
 use crate::rejection::ClusterRejection;
+use crate::replay::OldRule;
 use crate::{
     apply::{Applied, Change, check_name, check_object_limit, find_mut, placement::search::check_up},
     command::CreateVm,
-    features::Feature,
     limits::{STOP_REST_S, VMS_MAX},
     outcome::Outcome,
     rejection::{ObjectKind, Rejection, VmRejection},
@@ -42,7 +43,7 @@ impl Change<'_> {
     /// Returns the creation time to store in a new object, or 0 if the pool's feature level doesn't support creation
     /// times.
     pub(crate) fn creation_ms(&self) -> u64 {
-        if self.state.has_feature(Feature::CreationTimes) { self.time_ms } else { 0 }
+        if self.state.replays(OldRule::NoCreationTimes) { 0 } else { self.time_ms }
     }
 
     /// Deletes a stopped VM and detaches its volumes.
@@ -78,6 +79,24 @@ impl Change<'_> {
         let task = self.create_task(TaskKind::VmStart, id, Some(host), start_ms);
         self.begin_start(id, host, task)?;
         Ok(Outcome::Task(task))
+    }
+
+    /// Starts a VM for a client.
+    pub(super) fn request_start(
+        &mut self,
+        id: VmId,
+        host: Option<HostId>,
+        in_order: bool,
+        for_viewer: bool,
+    ) -> Applied {
+        if self.state.has_feature(Feature::ExplainedStarts) {
+            self.state.check_host_is_not_down(self.state.vm(id)?)?;
+        }
+        let started = if in_order { self.start_vm_in_order(id, host) } else { self.start_vm(id, host) }?;
+        if for_viewer {
+            self.wait_for_viewer(id)?;
+        }
+        Ok(started)
     }
 
     /// Checks that a VM can be started, and returns the host to start it on.
@@ -187,7 +206,7 @@ impl Change<'_> {
         if !stopping || mode == StopMode::Force {
             vm.stop_mode = mode;
         }
-        let action = self.state.wording("to stop,", "stop requested");
+        let action = "stop requested";
         self.vm_event(EventKind::VmDesired, id, format!("{action} by {}", self.principal));
         if is_fenced {
             self.finish_stop_of_lost(id)?;
@@ -202,9 +221,7 @@ impl Change<'_> {
         let vm = self.vm_mut(id)?;
         vm.problem = None;
         self.end_vm_task(id, |_| TaskState::Done);
-        let message = self
-            .state
-            .wording("its host is lost; the placement was taken", "stopped, since its host is down");
+        let message = "stopped, since its host is down";
         self.vm_event(EventKind::VmStopped, id, message.into());
         Ok(())
     }
@@ -247,7 +264,7 @@ impl Change<'_> {
         if vm.reboot != Some(StopMode::Force) {
             vm.reboot = Some(mode);
         }
-        let action = self.state.wording("to reboot,", "reboot requested");
+        let action = "reboot requested";
         self.vm_event(EventKind::VmDesired, id, format!("{action} by {}", self.principal));
         Ok(Outcome::Task(task))
     }
@@ -266,7 +283,7 @@ impl Change<'_> {
         let vm = self.vm_mut(id)?;
         if vm.desired != Desired::Paused {
             vm.desired = Desired::Paused;
-            let action = self.state.wording("to pause,", "pause requested");
+            let action = "pause requested";
             self.vm_event(EventKind::VmDesired, id, format!("{action} by {}", self.principal));
         }
         Ok(Outcome::Vm(id))
@@ -279,7 +296,7 @@ impl Change<'_> {
             return Err(Rejection::VmNotPaused { vm: vm.name.clone() });
         }
         vm.desired = Desired::Running;
-        let action = self.state.wording("to resume,", "resume requested");
+        let action = "resume requested";
         self.vm_event(EventKind::VmDesired, id, format!("{action} by {}", self.principal));
         Ok(Outcome::Vm(id))
     }

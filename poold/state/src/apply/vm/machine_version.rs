@@ -5,15 +5,12 @@
 //! follows from the pool's feature level, which never decreases.
 
 use crate::apply::Change;
-use crate::{features, rejection::Rejection};
+use crate::rejection::Rejection;
 use types::{MachineVersion, VmId};
 
 /// Each machine version with the lowest feature level at which all hosts support it.
-const SINCE: [(u32, MachineVersion); 3] = [
-    (features::OLDEST, MachineVersion::FIRST),
-    (5, MachineVersion::AGENT),
-    (6, MachineVersion::CONSISTENT_CPU),
-];
+const SINCE: [(u32, MachineVersion); 3] =
+    [(4, MachineVersion::FIRST), (5, MachineVersion::AGENT), (6, MachineVersion::CONSISTENT_CPU)];
 
 // Fails to compile if a new machine version is missing from `SINCE`.
 const _: () = assert!(SINCE[SINCE.len() - 1].1.0 == MachineVersion::NEWEST.0);

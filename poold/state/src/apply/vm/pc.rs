@@ -3,6 +3,7 @@
 //! A VM gets its firmware volume when it first has UEFI or a TPM, and keeps it until it is deleted. Switching the TPM off,
 //! or the VM to the built-in machine, therefore destroys no keys.
 
+use crate::replay::OldRule;
 use crate::{
     apply::{Applied, Change},
     outcome::Outcome,
@@ -11,7 +12,7 @@ use crate::{
     state::{Image, PoolState, Vm, Volume},
 };
 use types::{
-    ByteCount, Epoch, Feature, HostId, ImageId, VmId, VolumeId,
+    ByteCount, Epoch, ImageId, VmId, VolumeId,
     limits::is_valid_name,
     pc::{DiskModel, FIRMWARE_VOLUME_BYTES, Firmware},
 };
@@ -48,7 +49,7 @@ impl PoolState {
         let first = spec
             .disk_volumes()
             .next()
-            .filter(|_| spec.kernel.is_none() && self.has_feature(Feature::PcHardware));
+            .filter(|_| spec.kernel.is_none() && !self.replays(OldRule::UnbootableFirstDisks));
         if let Some((disk, pc)) = first.zip(spec.pc.as_mut())
             && pc.firmware_image.is_none()
             && !pc.firmware.boots_from(pc.disk_model)
@@ -163,11 +164,10 @@ impl Change<'_> {
         if is_free { name } else { format!("firmware-{}", self.index) }
     }
 
-    pub(super) fn start_vm_for_viewer(&mut self, id: VmId, host: Option<HostId>) -> Applied {
-        let outcome = self.start_vm(id, host)?;
+    pub(super) fn wait_for_viewer(&mut self, id: VmId) -> Result<(), Rejection> {
         let vm = self.vm_mut(id)?;
         vm.viewer_epoch = vm.memory_to_load().is_none().then_some(vm.epoch);
-        Ok(outcome)
+        Ok(())
     }
 
     pub(super) fn change_vm_media(&mut self, id: VmId, epoch: Epoch) -> Applied {

@@ -7,9 +7,9 @@
 //! The VM can't start until its last disk is reverted, even if a host fails during the revert.
 
 use super::snapshot_memory::changed_setting;
+use crate::replay::OldRule;
 use crate::{
     apply::{Applied, Change, truncate_text},
-    features::Feature,
     limits::VM_REVERT_KEEP_MS,
     outcome::Outcome,
     rejection::{ContainerRejection, Rejection, VmRejection},
@@ -94,10 +94,7 @@ impl Change<'_> {
             Ok(parts) => parts,
             Err(problem) => {
                 self.vm_snapshot_mut(before)?.revert = None;
-                self.end_task(
-                    task,
-                    TaskState::Failed { problem: truncate_text(&self.state.rejection_text(&problem)) },
-                );
+                self.end_task(task, TaskState::Failed { problem: truncate_text(&problem.to_string()) });
                 return Ok(());
             }
         };
@@ -124,7 +121,7 @@ impl Change<'_> {
     pub(crate) fn record_vm_revert(&mut self, vm: VmId, then: u64) -> Result<(), Rejection> {
         let index = self.index;
         self.vm_mut(vm)?.note_in_seed(|seed| seed.revert_keys(then, index));
-        if self.state.has_feature(Feature::Suspend) {
+        if !self.state.replays(OldRule::UnmarkedReverts) {
             self.vm_mut(vm)?.went_back = self.index;
         }
         Ok(())
@@ -183,10 +180,7 @@ impl Change<'_> {
             }
             self.mark_empty(&self.state.emptied_by_revert(before));
             self.vm_snapshot_mut(id)?.revert = None;
-            let message = self.state.wording(
-                "kept as the state before a revert, which is done",
-                "holds the state before the completed revert",
-            );
+            let message = "holds the state before the completed revert";
             self.vm_snapshot_event(id, message);
         }
         self.end_task(task, TaskState::Done);
@@ -206,18 +200,12 @@ impl Change<'_> {
         if before.parts().any(undoes) {
             // The disk failed while it was already being rolled back to the pre-revert snapshot, so report that and
             // give up.
-            let message = self.state.wording(
-                "a disk could not go back to it; look at each with `poolctl snapshot`",
-                "a disk could not be rolled back to it; check each disk with `poolctl snapshot`",
-            );
+            let message = "a disk could not be rolled back to it; check each disk with `poolctl snapshot`";
             self.vm_snapshot_event(before.id, message);
             self.end_rewriting(task)?;
             return Ok(true);
         }
-        let message = self.state.wording(
-            "all disks go back to it, since one could not be reverted",
-            "all disks are rolled back to it, since one could not be reverted",
-        );
+        let message = "all disks are rolled back to it, since one could not be reverted";
         self.vm_snapshot_event(before.id, message);
         // Roll back only if the VM is stopped, and only the disks still attached to it, because a disk must never
         // change under a guest. A disk that was detached meanwhile may be in use by another VM, and this VM may be

@@ -4,13 +4,13 @@
 //! [`Vm`]). A change is therefore rejected if the next boot couldn't honour it: a VM that restarts on its host must
 //! find its memory and its disks.
 
+use crate::replay::OldRule;
 use crate::{
     apply::{
         Applied, Change, check_name,
         placement::{huge_pages, qemu::qemu_obstacles, reservations::Reserved},
     },
     command::SetVm,
-    features::Feature,
     outcome::Outcome,
     rejection::{ObjectKind, Rejection, VmRejection},
     spec::{Setting, TakesEffect, VmSpec},
@@ -124,7 +124,7 @@ impl Change<'_> {
             if volume.attached_to == Some(id) {
                 // A volume that is already attached to this VM may be the one that holds its saved memory. Reject that
                 // one as a disk, since it is deleted after use.
-                if self.state.has_feature(Feature::MemoryIsNoDisk) {
+                if !self.state.replays(OldRule::MemoryAsDisk) {
                     self.state.check_no_memory(*disk)?;
                 }
                 continue;

@@ -3,10 +3,10 @@
 //!
 //! A VM snapshot is all or nothing: the disk snapshots of an incomplete attempt are never used and are deleted.
 
+use crate::replay::OldRule;
 use crate::{
     apply::{Applied, Change, check_name, metadata::check_metadata, truncate_text},
     command::VmSnapshotTaken,
-    features::Feature,
     limits::{VM_SNAPSHOT_ATTEMPTS_MAX, VM_SNAPSHOTS_MAX},
     outcome::Outcome,
     rejection::{ObjectKind, Rejection, VmRejection, VolumeRejection},
@@ -186,10 +186,10 @@ impl Change<'_> {
         check_name(ObjectKind::Snapshot, name, others.iter().map(|other| other.name.as_str()))?;
         // Automatic snapshots don't count towards the VM's limit. The planner deletes the oldest of them before any
         // disk reaches the per-volume snapshot limit.
-        let counted = match (self.state.has_feature(Feature::AutomaticSnapshots), revert) {
-            (false, _) => others.len(),
-            (true, None) => others.iter().filter(|other| other.delete_ms == 0).count(),
-            (true, Some(_)) => 0,
+        let counted = match revert {
+            _ if self.state.replays(OldRule::CountedAutomaticSnapshots) => others.len(),
+            None => others.iter().filter(|other| other.delete_ms == 0).count(),
+            Some(_) => 0,
         };
         if counted >= VM_SNAPSHOTS_MAX {
             let (vm, max) = (vm.name.clone(), VM_SNAPSHOTS_MAX as u64);
@@ -210,13 +210,9 @@ impl Change<'_> {
         match self.state.next_of_vm_snapshot(&snapshot, run) {
             Step::Wait => return Err(Rejection::TaskNotFinished { task }),
             Step::Finish => self.finish_vm_snapshot(id)?,
-            Step::Retry => self.retry_vm_snapshot(
-                id,
-                self.state.wording(
-                    "the VM has started, stopped or moved meanwhile",
-                    "the VM has started, stopped or migrated in the meantime",
-                ),
-            )?,
+            Step::Retry => {
+                self.retry_vm_snapshot(id, "the VM has started, stopped or migrated in the meantime")?
+            }
             Step::Abort(problem) => {
                 self.abort_vm_snapshot(id, TaskState::Failed { problem: problem.to_owned() })?;
             }
@@ -230,10 +226,7 @@ impl Change<'_> {
                     // A rejected disk snapshot request leaves the pool state unchanged, so aborting the VM snapshot is
                     // all that is needed.
                     Err(problem) => {
-                        self.abort_vm_snapshot(
-                            id,
-                            TaskState::Failed { problem: self.state.rejection_text(&problem) },
-                        )?;
+                        self.abort_vm_snapshot(id, TaskState::Failed { problem: problem.to_string() })?;
                     }
                 }
             }
@@ -502,10 +495,7 @@ impl Change<'_> {
         let Some(snapshot) = self.state.vm_snapshots.get(&id).filter(|it| it.is_ready()).cloned() else {
             return Ok(());
         };
-        let message = self.state.wording(
-            "incomplete: a disk has lost its part; the others are snapshots of their own",
-            "incomplete: the snapshot of one disk is lost; the others remain as volume snapshots",
-        );
+        let message = "incomplete: the snapshot of one disk is lost; the others remain as volume snapshots";
         self.vm_snapshot_event(id, message);
         self.end_task(snapshot.task(), TaskState::Cancelled);
         self.state.vm_snapshots.remove(&id);
@@ -522,15 +512,10 @@ impl Change<'_> {
         let (name, mut spec) = (vm.name.clone(), vm.spec.clone());
         spec.no_freeze = true;
         self.vm_mut(id)?.set_desired_spec(spec);
-        let released = format!(
-            "after a snapshot its guest agent does not confirm that the file systems go on: restart the agent in the guest, else \
-             `poolctl vm reboot {name} --force`; they are not frozen again before `poolctl vm set {name} --freeze on`"
-        );
-        let current = format!(
+        let message = format!(
             "its guest agent did not confirm the thaw after a snapshot: restart the agent in the guest, or run \
              `poolctl vm reboot {name} --force`; freezing stays off until `poolctl vm set {name} --freeze on`"
         );
-        let message = self.state.wording(released, current);
         self.vm_event(EventKind::VmFailed, id, truncate_text(&message));
         Ok(Outcome::Vm(id))
     }

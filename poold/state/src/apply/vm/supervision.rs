@@ -3,10 +3,11 @@
 //!
 //! Each report names its epoch. Reports about older epochs are rejected, so hosts can safely repeat them.
 
+use crate::replay::OldRule;
+use crate::state::Host;
 use crate::{
     apply::{Applied, Change, placement::search::check_up, truncate_text},
     command::{RestartCause, StopReason},
-    features::Feature,
     limits::{RESTART_STABLE_MS, RESTARTS_MAX},
     outcome::Outcome,
     rejection::{Rejection, VmRejection},
@@ -19,10 +20,25 @@ use crate::{
 use types::{Epoch, HostId, VmId, VolumeId};
 
 impl PoolState {
+    /// Checks that a VM is not placed on a host that is down, where "already running" would be a wrong answer to a start.
+    ///
+    /// # Errors
+    /// The VM may still run there, or waits for its recovery.
+    pub fn check_host_is_not_down(&self, vm: &Vm) -> Result<(), Rejection> {
+        let host = vm.placement.and_then(|host| self.hosts.get(&host));
+        let is_down = |host: &&Host| host.state == HostState::Lost && self.guest_lease(vm).is_none();
+        let Some(host) = host.filter(is_down) else { return Ok(()) };
+        let name = vm.name.clone();
+        Err(match vm.ha() {
+            HaPolicy::None => Rejection::MayStillRun { vm: name, host: host.name.clone() },
+            HaPolicy::Restart => VmRejection::AwaitsRecovery { vm: name, host: host.name.clone() }.into(),
+        })
+    }
+
     /// Returns a disk of the VM that can't be opened now because no host that is up has an in-sync replica of it.
     #[must_use]
     pub(crate) fn missing_disk(&self, vm: &Vm) -> Option<&Volume> {
-        let proves = self.has_feature(Feature::ProvedCopies);
+        let proves = !self.replays(OldRule::UnprovedReplicas);
         let is_missing = |volume: &&Volume| match proves {
             true => self.why_unavailable(volume).is_some(),
             false => !self.is_within_reach(volume),
@@ -35,7 +51,7 @@ impl PoolState {
     #[must_use]
     pub(crate) fn disk_after_power_loss(&self, vm: &Vm) -> Option<&Volume> {
         let lives = |volume: &Volume| volume.isr.iter().any(|member| self.is_current(member));
-        let proves = self.has_feature(Feature::ProvedCopies);
+        let proves = !self.replays(OldRule::UnprovedReplicas);
         let has_lost_it = |volume: &&Volume| match proves {
             true => self.needs_reopen_after_power_loss(volume),
             false => self.is_within_reach(volume) && !lives(volume),
@@ -78,21 +94,21 @@ impl Change<'_> {
 
     /// Records that the VM runs at its current epoch and completes its start task.
     pub(crate) fn set_running(&mut self, id: VmId) -> Result<(), Rejection> {
-        let (time_ms, knows_seeds) = (self.time_ms, self.state.has_feature(Feature::ReadSeeds));
+        let time_ms = self.time_ms;
         let vm = self.vm_mut(id)?;
         vm.running_epoch = Some(vm.epoch);
         if !vm.start_cause.is_live() {
             vm.running_since_ms = time_ms;
-            if knows_seeds && vm.seed_use == SeedUse::Unknown && vm.running_spec().has_cloud_init() {
+            if vm.seed_use == SeedUse::Unknown && vm.running_spec().has_cloud_init() {
                 vm.seed_use = SeedUse::Unread;
             }
         }
         vm.problem = None;
-        let (epoch, starting) = (vm.epoch, vm.desired != Desired::Stopped);
+        let starting = vm.desired != Desired::Stopped;
         if starting {
             self.end_vm_task(id, |_| TaskState::Done);
         }
-        let message = self.state.wording(format!("runs at epoch {epoch}"), "is running".to_owned());
+        let message = "is running".to_owned();
         self.vm_event(EventKind::VmRunning, id, message);
         self.report_skipped_predecessor(id)
     }
@@ -107,16 +123,10 @@ impl Change<'_> {
         let disks = full.iter().filter_map(|volume| self.state.volumes.get(volume));
         let disks = disks.map(|volume| volume.name.as_str()).collect::<Vec<_>>().join(", ");
         if disks.is_empty() {
-            let message = self.state.wording(
-                "there is space again: its guest goes on",
-                "storage space is available again: its guest has resumed",
-            );
+            let message = "storage space is available again: its guest has resumed";
             self.vm_event(EventKind::VmRunning, id, message.into());
         } else {
-            let text = self.state.wording(
-                format!("its guest is paused: there is no space for what it writes to {disks}"),
-                format!("its guest is paused: there is no space for its writes to {disks}"),
-            );
+            let text = format!("its guest is paused: there is no space for its writes to {disks}");
             self.vm_event(EventKind::VmFailed, id, truncate_text(&text));
         }
         Ok(Outcome::Vm(id))
@@ -214,7 +224,7 @@ impl Change<'_> {
         };
         self.end_migration_of_stopped_vm(id)?;
         let reboots = match cause {
-            RestartCause::GuestReboot if self.state.has_feature(Feature::GuestTroubles) => {
+            RestartCause::GuestReboot if !self.state.replays(OldRule::UncountedReboots) => {
                 reboots_after(self.state.vm(id)?, self.time_ms)
             }
             _ => 0,

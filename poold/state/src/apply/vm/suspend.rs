@@ -110,7 +110,7 @@ impl Change<'_> {
         let ms = self.memory_copy_ms(id)?;
         let task = self.create_task(TaskKind::VmSuspend, id, Some(host), ms);
         self.vm_mut(id)?.task = Some(task);
-        let action = self.state.wording("to be suspended,", "suspend requested");
+        let action = "suspend requested";
         self.vm_event(EventKind::VmDesired, id, format!("{action} by {}", self.principal));
         Ok(Outcome::Task(task))
     }
@@ -204,9 +204,7 @@ impl Change<'_> {
                 if let Some(memory) = &mut self.vm_mut(id)?.memory {
                     memory.stage = MemoryStage::Used;
                 }
-                let message = self
-                    .state
-                    .wording("goes on with its memory, which is used up", "resumed from its saved memory");
+                let message = "resumed from its saved memory";
                 self.vm_event(EventKind::VmRunning, id, message.into());
             }
             (MemoryStep::Loaded, Some(MemoryStage::Used)) => {}
@@ -238,13 +236,7 @@ impl Change<'_> {
         if has != reported || disks.len() != reported.len() {
             // The reported disks differ from the VM's, so fail the suspend task. If the report were rejected instead,
             // the VM's process would repeat it forever while the guest stays paused.
-            let problem = self
-                .state
-                .wording(
-                    "its memory was written with other disks than it has; the guest goes on",
-                    "its disks changed while its memory was saved; the guest keeps running",
-                )
-                .to_owned();
+            let problem = "its disks changed while its memory was saved; the guest keeps running".to_owned();
             return self.drop_memory(id, TaskState::Failed { problem });
         }
         let time_ms = self.time_ms;

@@ -1,4 +1,4 @@
-//! Handler, feature and audit action of each volume command.
+//! Handler and audit action of each volume command.
 
 use crate::{
     apply::{
@@ -6,7 +6,6 @@ use crate::{
         audit::{Action, snapshot, volume},
     },
     command::{UnclaimedCommand, VolumeCommand},
-    features::Feature,
     state::PoolState,
 };
 use types::VolumeId;
@@ -106,26 +105,6 @@ fn used_as_disk(state: &PoolState, command: &VolumeCommand) -> Option<VolumeId> 
     }
 }
 
-/// Returns the pool feature that introduced a volume command.
-pub(crate) fn volume_feature(command: &VolumeCommand) -> Feature {
-    match command {
-        VolumeCommand::SetVolume(_) => Feature::Changes,
-        VolumeCommand::ResizeImport { .. } => Feature::WarmImports,
-        VolumeCommand::RaiseReplicas => Feature::WantedReplicas,
-        VolumeCommand::RecoverVolume(_) => Feature::ChosenCopies,
-        VolumeCommand::ReportInventory(_) | VolumeCommand::SkipInventoryReport { .. } => {
-            Feature::FurthestCopies
-        }
-        VolumeCommand::RecordDamage(_) => Feature::DamageReports,
-        VolumeCommand::ScrubAdvanced { .. } => Feature::ScrubCursors,
-        VolumeCommand::MoveReplica { .. } => Feature::ReplicaMoves,
-        VolumeCommand::TrashVolume { .. }
-        | VolumeCommand::UntrashVolume { .. }
-        | VolumeCommand::PurgeVolume { .. } => Feature::SafePruning,
-        _ => Feature::Base,
-    }
-}
-
 /// Returns the action and object for the audit log, or `None` if the command is not audited.
 pub(crate) fn describe_volume(state: &PoolState, command: &VolumeCommand) -> Option<Action> {
     Some(match command {
@@ -155,14 +134,6 @@ pub(crate) fn describe_volume(state: &PoolState, command: &VolumeCommand) -> Opt
         VolumeCommand::StopServingVolume { volume: id } => ("volume.nbd-stop", volume(state, *id)),
         _ => return None,
     })
-}
-
-/// Returns the feature that introduced the command.
-pub(crate) fn lost_found_feature(command: &UnclaimedCommand) -> Feature {
-    match command {
-        UnclaimedCommand::ReportSnapshots { .. } => Feature::RecoveredOperations,
-        _ => Feature::ChosenCopies,
-    }
 }
 
 /// Returns the action and object for the audit log, or `None` if the command is not audited.

@@ -1,10 +1,10 @@
 //! Tracks whether a volume's last guest has shut down, so that a snapshot without a running guest claims no more
 //! consistency than it has.
 
+use crate::replay::OldRule;
 use crate::{
     apply::Change,
     command::{Command, StopReason, VmCommand, VolumeCommand},
-    features::Feature,
     state::{GuestFiles, PoolState, Table, Volume, VolumeWork},
 };
 use types::{SnapshotId, VolumeId};
@@ -27,7 +27,7 @@ impl PoolState {
 impl Change<'_> {
     /// Updates [`Volume::unclean`] after any entry, so that no way to end a guest can omit it.
     pub(crate) fn track_consistency(&mut self, before: &Table<VolumeId, Volume>, command: &Command) {
-        if !self.state.has_feature(Feature::CompleteRestores) {
+        if self.state.replays(OldRule::PartialRestores) {
             return;
         }
         let has_guest = |volume: &Volume| volume.owner.is_some_and(|owner| owner.vm().is_some());

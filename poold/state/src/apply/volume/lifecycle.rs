@@ -1,10 +1,10 @@
 //! Applies volume creation and deletion, and changes to the in-sync set by compare-and-swap on (epoch, version).
 //! Changes to a volume's settings are in a separate module.
 
+use crate::replay::OldRule;
 use crate::{
     apply::{Applied, Change, check_name, check_object_limit, check_range},
     command::{IsrChange, VolumeStart},
-    features::Feature,
     limits::{REPLICAS_MAX, VOLUMES_MAX},
     outcome::Outcome,
     rejection::{Field, ObjectKind, Rejection, check_setting},
@@ -23,7 +23,7 @@ impl PoolState {
 
     /// Returns whether hosts that are drained or down count towards the number of replicas that a volume may want.
     pub(crate) fn counts_absent_hosts(&self) -> bool {
-        self.has_feature(Feature::WantedReplicas) && Rule::WantedReplicasCountAbsentHosts.holds()
+        !self.replays(OldRule::OnlyPresentHostsCount) && Rule::WantedReplicasCountAbsentHosts.holds()
     }
 
     /// Returns the replica count for a new volume: the requested count, or else the default.
@@ -105,7 +105,7 @@ impl Change<'_> {
             ..Volume::unused(id, name, size, stores, replicas_wanted, isr)
         };
         let message = match wanted - initial {
-            0 if initial == 1 && self.state.has_feature(Feature::WarmImports) => {
+            0 if initial == 1 => {
                 format!("created, {size} on 1 host")
             }
             0 => format!("created, {size} on {initial} hosts"),
@@ -170,10 +170,10 @@ impl Change<'_> {
             let denies = leaving == IsrMember::gone(change.store)
                 && self.principal == self.state.host_of_store(change.store).to_string();
             let is_member = volume.isr_member(change.store).is_some();
-            if denies && is_member && self.state.has_feature(Feature::ProvedCopies) {
+            if denies && is_member && !self.state.replays(OldRule::UnprovedReplicas) {
                 return self.record_lost_replica(change);
             }
-            if denies && !is_member && self.state.has_feature(Feature::KeptData) {
+            if denies && !is_member && !self.state.replays(OldRule::IgnoredUnclaimedData) {
                 return self.toggle_unclaimed_data(change);
             }
             let host = self.state.store_name(change.store);
@@ -202,7 +202,7 @@ impl Change<'_> {
             // If the in-sync set would be empty, keep a placeholder member that shows which store lost the replica.
             volume.isr.push(IsrMember::gone(change.store));
         }
-        self.isr_changed(change, self.state.wording("has lost its copy", "has lost its replica"))
+        self.isr_changed(change, "has lost its replica")
     }
 
     /// Handles a host's report that its store holds unclaimed data of the volume. The store then gets no replica, which
@@ -213,19 +213,12 @@ impl Change<'_> {
         let volume = self.volume_mut(change.volume)?;
         if volume.unclaimed_at.contains(&change.store) {
             volume.unclaimed_at.retain(|store| *store != change.store);
-            return self.isr_changed(
-                change,
-                self.state
-                    .wording("keeps no other data of it any more", "no longer stores unclaimed data of it"),
-            );
+            return self.isr_changed(change, "no longer stores unclaimed data of it");
         }
         volume.unclaimed_at.push(change.store);
         volume.unclaimed_at.sort_unstable();
         volume.drop_replica(change.store);
-        let message = self.state.wording(
-            "keeps other data of it, which the pool does not know there",
-            "stores unclaimed data of it",
-        );
+        let message = "stores unclaimed data of it";
         self.isr_changed(change, message)
     }
 

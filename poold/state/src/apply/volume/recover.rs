@@ -99,13 +99,8 @@ impl Change<'_> {
         self.discard_import_checkpoint(copy.volume)?;
         let host = self.state.store_name(copy.store);
         let (partial, by) = (if copy.is_half_made { "partial " } else { "" }, self.principal);
-        let message = self.state.wording(
-            format!(
-                "goes on with the {partial}copy of host {host}, chosen by {by}; the others are made anew"
-            ),
-            format!(
-                "recovered from the {partial}replica on host {host}, chosen by {by}; the others are rebuilt"
-            ),
+        let message = format!(
+            "recovered from the {partial}replica on host {host}, chosen by {by}; the others are rebuilt"
         );
         self.event(EventKind::VolumeIsr, format!("volume {name}"), message);
         Ok(Outcome::Volume(copy.volume))
@@ -193,10 +188,7 @@ impl Change<'_> {
                 let (snapshot, volume) = (self.state.snapshot_name(id), user.name.clone());
                 return Err(VolumeRejection::SnapshotInUse { snapshot, volume }.into());
             }
-            let message = self.state.wording(
-                "lost: the chosen copy does not have it",
-                "lost: the chosen replica does not have it",
-            );
+            let message = "lost: the chosen replica does not have it";
             self.snapshot_event(id, message.to_owned());
             self.remove_snapshot(id)?;
         }
@@ -213,7 +205,7 @@ impl Change<'_> {
                 found.name.push('x');
             }
             self.add_snapshot(found)?;
-            let message = self.state.wording("found in the chosen copy", "found in the chosen replica");
+            let message = "found in the chosen replica";
             self.snapshot_event(*id, message.to_owned());
         }
         Ok(())

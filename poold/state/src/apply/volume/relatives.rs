@@ -1,10 +1,8 @@
 //! Block sharing between linked clones and their relatives: a new replica of a clone is placed on a store that holds a
 //! related volume, and is resynced after that volume.
 
-use crate::{
-    features::Feature,
-    state::{PoolState, Snapshot, Volume, VolumeWork},
-};
+use crate::replay::OldRule;
+use crate::state::{PoolState, Snapshot, Volume, VolumeWork};
 use types::{StoreId, VolumeId};
 
 /// Maximum number of ancestors that a clone records. More distant ancestors share few blocks with it.
@@ -22,7 +20,7 @@ impl PoolState {
     /// Returns the value of [`Volume::ancestors`] for a new clone of `origin`.
     pub(crate) fn ancestors_of_clone(&self, origin: &Volume) -> Vec<VolumeId> {
         let all = std::iter::once(origin.id).chain(origin.ancestors.iter().copied());
-        all.take(if self.has_feature(Feature::SharingResyncs) { ANCESTORS_MAX } else { 0 }).collect()
+        all.take(if self.replays(OldRule::UnrelatedClones) { 0 } else { ANCESTORS_MAX }).collect()
     }
 
     /// The snapshot that a linked clone was made from, unless it was deleted.
@@ -42,8 +40,7 @@ impl PoolState {
             let descendants = self.volumes.values().filter(move |other| other.ancestors.contains(ancestor));
             self.volumes.get(ancestor).into_iter().chain(descendants)
         });
-        let all = self
-            .has_feature(Feature::SharingResyncs)
+        let all = (!self.replays(OldRule::UnrelatedClones))
             .then(|| origin.into_iter().chain(siblings).chain(others));
         all.into_iter().flatten().filter(|other| other.id != clone.id && other.rewriting.is_none())
     }

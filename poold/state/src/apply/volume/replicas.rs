@@ -4,9 +4,9 @@
 //! Spreading over zones is enforced here, not only in the planner. Plans from different leaders, or a plan made before
 //! a label changed, therefore can't put two replicas in one failure domain while a better place exists.
 
+use crate::replay::OldRule;
 use crate::{
     apply::{Applied, Change},
-    features::Feature,
     limits::{REPLICAS_MAX, SERVICES_PER_HOST_MAX},
     outcome::Outcome,
     rejection::{ObjectKind, Rejection, VolumeRejection},
@@ -143,7 +143,7 @@ impl Change<'_> {
         // Add replicas one at a time: going from one replica straight to three would stall writes until a second is in
         // sync.
         let stalls = volume.would_stall(present.len() + 1, volume.replicas_wanted)
-            && self.state.has_feature(Feature::Changes);
+            && !self.state.replays(OldRule::SimpleReplicaChanges);
         let host = self.state.host_of_store(store);
         let has_one = staying.iter().any(|other| self.state.host_of_store(*other) == host);
         if !room
@@ -172,7 +172,7 @@ impl Change<'_> {
         let name = self.state.store_name(store);
         let message = match replaces {
             Some(old) => {
-                let rebuilt = self.state.wording("made anew", "rebuilt");
+                let rebuilt = "rebuilt";
                 format!("the replica of host {} is {rebuilt} on host {name}", self.state.store_name(old))
             }
             None => format!("gets one more replica, on host {name}"),
@@ -230,7 +230,7 @@ impl Change<'_> {
     /// process is stuck waiting for replicas that have since lost power, reopens the volume instead.
     pub(crate) fn work_on_volume(&mut self, id: VolumeId, host: HostId) -> Applied {
         let volume = self.state.volume(id)?;
-        let proves = self.state.has_feature(Feature::ProvedCopies);
+        let proves = !self.state.replays(OldRule::UnprovedReplicas);
         if proves && self.state.stuck_service_host(volume) == Some(host) {
             return self.reopen_service(id);
         }

@@ -4,10 +4,11 @@
 //! Each report names the epoch of its process; reports about an earlier process are rejected.
 
 use super::transfer_sessions::VolumeAfterTransfer;
+use crate::replay::OldRule;
+use crate::state::host_down_text;
 use crate::{
     apply::{Applied, Change, placement::search::check_up, truncate_text},
     command::ServiceEnd,
-    features::Feature,
     outcome::Outcome,
     rejection::{Rejection, VolumeRejection},
     state::{
@@ -50,7 +51,7 @@ impl Change<'_> {
             VolumeService { task: Some(task), ..VolumeService::new(host, Some(listen.clone())) };
         if let Some(nbd) = &mut service.nbd
             && let Some((user, _)) = crate::scope::parse_principal(self.principal)
-            && self.state.has_feature(types::Feature::TeamHandOver)
+            && !self.state.replays(OldRule::NoTeamHandOver)
         {
             user.clone_into(&mut nbd.user);
         }
@@ -88,7 +89,7 @@ impl Change<'_> {
         let service = self.service_mut(id)?;
         service.wanted = ServiceWanted::Closed;
         service.task = Some(task);
-        let action = self.state.wording("not to be served any more,", "end of NBD service requested");
+        let action = "end of NBD service requested";
         self.service_event(id, format!("{action} by {}", self.principal));
         if self.state.host(host)?.state == HostState::Lost {
             self.drop_service(id)?;
@@ -99,10 +100,7 @@ impl Change<'_> {
     pub(crate) fn volume_serving(&mut self, id: VolumeId, epoch: Epoch, uri: &str) -> Applied {
         self.check_service_epoch(id, epoch)?;
         let (time_ms, uri) = (self.time_ms, truncate_text(uri));
-        let opened = self.state.wording(
-            format!("the pool works on it at epoch {epoch}"),
-            "opened by the pool for a task".to_owned(),
-        );
+        let opened = "opened by the pool for a task".to_owned();
         let service = self.service_mut(id)?;
         if service.serving_epoch == Some(epoch) {
             return Ok(Outcome::Volume(id));
@@ -200,7 +198,7 @@ impl Change<'_> {
     /// Those that an operator requested stay assigned until the host returns or the operator acts.
     pub(crate) fn services_lost_their_host(&mut self, host: HostId, name: &str) -> Result<(), Rejection> {
         for id in self.services_of(host) {
-            let problem = self.state.host_down_text(name);
+            let problem = host_down_text(name);
             if self.restart_copy_elsewhere(id, host)? {
                 continue;
             }
@@ -279,9 +277,8 @@ impl Change<'_> {
 
     /// Checks that no NBD client can write to any of several disks while they are snapshotted one at a time.
     pub(crate) fn check_none_served(&self, disks: &[VolumeId]) -> Result<(), Rejection> {
-        // A single disk needs no NBD client check. Also skip it below the `VmSnapshots` feature level, because older
-        // releases don't perform it.
-        if disks.len() < 2 || !self.state.has_feature(Feature::VmSnapshots) {
+        // A single disk needs no NBD client check.
+        if disks.len() < 2 || self.state.replays(OldRule::UncheckedNbdClients) {
             return Ok(());
         }
         let has_clients = |id: &&VolumeId| self.state.is_served_over_nbd(**id);

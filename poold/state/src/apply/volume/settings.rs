@@ -4,10 +4,10 @@
 //! ones once enough others are in sync ([`surplus_replica`](crate::PoolState::surplus_replica)).
 
 use super::lifecycle::check_size;
+use crate::replay::OldRule;
 use crate::{
     apply::{Applied, Change, check_name},
     command::SetVolume,
-    features::Feature,
     outcome::Outcome,
     rejection::{Field, ObjectKind, Rejection, VolumeRejection, check_setting},
     state::{BackupSource, EventKind, PoolState, Store, Volume, VolumeLimits},
@@ -128,15 +128,12 @@ impl Change<'_> {
             return Err(Rejection::Volume(VolumeRejection::ReplicaNotInSync { volume, host }));
         }
         self.volume_mut(id)?.replicas_wanted = wanted;
-        let message = self.state.wording(
-            format!("is to have {wanted} replicas instead of {before}"),
-            format!("replica count changed from {before} to {wanted}"),
-        );
+        let message = format!("replica count changed from {before} to {wanted}");
         self.volume_changed(id, message)
     }
 
     pub(crate) fn mark_replicas_explicit(&mut self, id: VolumeId) -> Result<(), Rejection> {
-        if self.state.has_feature(Feature::WantedReplicas) {
+        if !self.state.replays(OldRule::OnlyPresentHostsCount) {
             self.volume_mut(id)?.replicas_explicit = true;
         }
         Ok(())

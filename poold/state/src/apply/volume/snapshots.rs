@@ -4,10 +4,10 @@
 //! A snapshot can be taken while a VM runs. A revert or clone replaces the whole content, so until it completes the
 //! volume can't be opened for I/O and its VM can't start.
 
+use crate::replay::OldRule;
 use crate::{
     apply::{Applied, Change, check_name, check_object_limit, truncate_text},
     command::{Command, VmCommand, VolumeCommand},
-    features::Feature,
     limits::{SNAPSHOTS_MAX, VOLUME_DEPTH_MAX, VOLUMES_MAX},
     outcome::Outcome,
     rejection::{ObjectKind, Rejection, VolumeRejection},
@@ -125,7 +125,7 @@ impl Change<'_> {
         if !purpose.is_held() {
             self.make_room_for_snapshots(id)?;
         }
-        let action = self.state.wording("to be taken,", "requested");
+        let action = "requested";
         self.snapshot_event(snapshot, format!("{action} by {}", self.principal));
         Ok(Outcome::Task(task))
     }
@@ -149,7 +149,7 @@ impl Change<'_> {
         }
         let task = self.create_work_task(TaskKind::SnapshotDelete { snapshot: id }, volume);
         self.set_snapshot(id, SnapshotState::Deleting { task: Some(task) })?;
-        let action = self.state.wording("to be deleted,", "deletion requested");
+        let action = "deletion requested";
         self.snapshot_event(id, format!("{action} by {}", self.principal));
         Ok(Outcome::Task(task))
     }
@@ -300,8 +300,7 @@ impl Change<'_> {
             self.drop_service(id)?;
             let name = self.state.volume(id)?.name.clone();
             self.forget_volume(id);
-            let message =
-                self.state.wording("it could not be made", "deleted, since it could not be provisioned");
+            let message = "deleted, since it could not be provisioned";
             self.event(EventKind::VolumeDeleted, format!("volume {name}"), message.into());
         }
         Ok(())
@@ -342,7 +341,7 @@ impl Change<'_> {
     /// Checks that a volume is below its snapshot limit. At older feature levels the snapshots of a clone's ancestors
     /// count too, because stores of release 0.1 search all of them for a block.
     pub(crate) fn check_depth(&self, volume: &Volume) -> Result<(), Rejection> {
-        let inherited = if self.state.has_feature(Feature::DeepClones) { 0 } else { volume.depth as usize };
+        let inherited = if self.state.replays(OldRule::ShallowClones) { volume.depth as usize } else { 0 };
         if inherited + volume.snapshots.len() < VOLUME_DEPTH_MAX {
             return Ok(());
         }

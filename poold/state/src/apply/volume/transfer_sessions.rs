@@ -230,8 +230,7 @@ impl Change<'_> {
         let name = self.state.volume(id)?.name.clone();
         self.check_no_snapshots(id)?;
         self.forget_volume(id);
-        let message =
-            self.state.wording("its content did not come", "deleted, since its transfer did not complete");
+        let message = "deleted, since its transfer did not complete";
         self.event(EventKind::VolumeDeleted, format!("volume {name}"), message.into());
         Ok(VolumeAfterTransfer::Deleted)
     }

@@ -107,8 +107,8 @@ fn operators_take_a_guest_away_only_after_its_lease() {
         pool.reject(HostCommand::RemoveHost { host, mode: RemoveMode::ConfirmDead }.into()),
         "HOST_UNMANAGED"
     );
-    assert_eq!(pool.reject(VmCommand::StopVm { vm, mode: StopMode::Clean }.into()), "HOST_UNMANAGED");
-    let stop = VmCommand::StopVm { vm, mode: StopMode::Force }.into();
+    assert_eq!(pool.reject(VmCommand::stop(vm, StopMode::Clean).into()), "HOST_UNMANAGED");
+    let stop = VmCommand::stop(vm, StopMode::Force).into();
     for command in
         [stop, HostCommand::RecoverGuests { host }.into(), HostCommand::ConfirmDead { host }.into()]
     {

@@ -187,7 +187,7 @@ fn an_aborted_migration_resumes_the_source_and_clears_the_target() {
     assert_eq!(step.at_source(step.sends(SourcePhase::Aborted)), []);
     let cleared = step.destroyed(DestroyReason::MigrationEnded);
     assert_eq!(step.at_target(step.receives(TargetPhase::Receiving)), cleared);
-    step.pool.accept(Command::Vm(VmCommand::StopVm { vm: step.vm, mode: StopMode::Clean }));
+    step.pool.accept(Command::Vm(VmCommand::stop(step.vm, StopMode::Clean)));
     assert_eq!(step.at_source(step.sends(SourcePhase::Paused)), resume, "it resumes first");
 }
 
@@ -201,7 +201,7 @@ fn a_pending_abort_delays_neither_new_replica_sets_nor_a_forced_stop() {
         matches!(planned[..], [HostAction::ResumeAfterAbort { .. }, HostAction::UpdateVolumes { .. }]),
         "{planned:?}"
     );
-    step.pool.accept(Command::Vm(VmCommand::StopVm { vm: step.vm, mode: StopMode::Force }));
+    step.pool.accept(Command::Vm(VmCommand::stop(step.vm, StopMode::Force)));
     let stop = HostAction::Stop { process: outdated.key, mode: types::StopMode::Kill };
     assert_eq!(step.at_source(outdated), [stop]);
 }
@@ -423,7 +423,7 @@ fn a_vm_that_was_given_back_is_stopped_in_its_old_process() {
     let (vm, epoch) = (step.vm, step.pool.migration(step.id).source_process);
     step.pool.accept(Command::Migration(MigrationCommand::MigrationReclaim { migration: step.id }));
     step.pool.runs(vm);
-    step.pool.accept(Command::Vm(VmCommand::StopVm { vm, mode: StopMode::Force }));
+    step.pool.accept(Command::Vm(VmCommand::stop(vm, StopMode::Force)));
     let runs = ObservedProcess { state: Some(ProcessState::Running), ..step.sends(SourcePhase::Aborted) };
     let stops = |action: &HostAction| matches!(action, HostAction::Stop { process, .. } if *process == ProcessKey::vm(vm, epoch));
     let actions = step.at_source(runs);

@@ -223,7 +223,7 @@ fn a_first_start_that_fails_is_told_at_once() {
 #[test]
 fn a_stop_is_carried_out_and_its_end_reported() {
     let (mut pool, host, vm) = with_vm(HaPolicy::Restart);
-    pool.accept(Command::Vm(VmCommand::StopVm { vm, mode: StopMode::Force }));
+    pool.accept(Command::Vm(VmCommand::stop(vm, StopMode::Force)));
     let epoch = pool.epoch(vm);
     for state in [ProcessState::Running, ProcessState::Paused, ProcessState::Fenced, ProcessState::Starting] {
         let seen = process(&pool, vm, state);
@@ -314,7 +314,7 @@ fn a_process_in_a_state_of_a_later_release_is_left_alone_until_it_is_to_end() {
     assert_eq!(actions(&pool, host, std::slice::from_ref(&unknown)), []);
     pool.accept(Command::Vm(VmCommand::PauseVm { vm }));
     assert_eq!(actions(&pool, host, std::slice::from_ref(&unknown)), []);
-    pool.accept(Command::Vm(VmCommand::StopVm { vm, mode: StopMode::Clean }));
+    pool.accept(Command::Vm(VmCommand::stop(vm, StopMode::Clean)));
     let stop = HostAction::Stop { process: key(&pool, vm), mode: types::StopMode::Shutdown };
     assert_eq!(actions(&pool, host, &[unknown]), [stop]);
 }
@@ -342,7 +342,7 @@ fn a_vm_starts_again_with_its_machine_whatever_its_policy_for_losses_is() {
             "at its own host"
         );
         // Check that a VM is not restarted after its host's reboot if an operator has stopped it in the meantime.
-        pool.accept(Command::Vm(VmCommand::StopVm { vm, mode: StopMode::Clean }));
+        pool.accept(Command::Vm(VmCommand::stop(vm, StopMode::Clean)));
         let ended = ObservedProcess { went_with_host: true, ..process(&pool, vm, GONE) };
         let stopped = report(&pool, host, &[ended]);
         assert!(matches!(stopped, Command::Vm(VmCommand::VmStopped { reason: StopReason::Requested, .. })));
@@ -353,7 +353,7 @@ fn a_vm_starts_again_with_its_machine_whatever_its_policy_for_losses_is() {
 fn a_guest_whose_power_was_cut_at_an_orderly_stop_is_reported() {
     let reason = |mode, guest_exit| {
         let (mut pool, host, vm) = with_vm(HaPolicy::Restart);
-        pool.accept(Command::Vm(VmCommand::StopVm { vm, mode }));
+        pool.accept(Command::Vm(VmCommand::stop(vm, mode)));
         match report(&pool, host, &[ObservedProcess { guest_exit, ..process(&pool, vm, GONE) }]) {
             Command::Vm(VmCommand::VmStopped { reason, .. }) => reason,
             other => panic!("{other:?}"),

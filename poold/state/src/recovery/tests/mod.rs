@@ -330,7 +330,7 @@ fn a_volume_without_a_copy_stays_is_named_and_is_never_served_as_empty() {
     pool.serve(lacking, 0);
     let data = pool.state.volume(volume).unwrap();
     assert!(pool.state.why_unavailable(data).is_some(), "{data:?}");
-    pool.reject(Command::Vm(VmCommand::StartVm { vm, host: None }));
+    pool.reject(Command::Vm(VmCommand::start(vm, None)));
     // Check that the lost volume is still unavailable after a second pool recovery.
     let (state, _) = recovered(&pool, &[lacking]).unwrap();
     assert!(state.why_unavailable(state.volume(volume).unwrap()).is_some());

@@ -7,7 +7,7 @@ use crate::{
         DiskCommand, DiskServes, MemoryStep, PoolCommand, StopReason, TakenDisk, TemplateCommand,
         TransferEnd, UnclaimedCommand, VmCommand, VmMemoryMoved, VmSnapshotTaken, VolumeCommand,
     },
-    features::{NEWEST, OLDEST},
+    features::NEWEST,
     fixture::{GIB, Pool, incarnation},
     limits::{UNCLAIMED_KEEP_MS, VM_REVERT_KEEP_MS},
     planner::{LeaderView, plan},
@@ -123,7 +123,7 @@ fn transfers(pool: &mut Pool) -> [VolumeId; 2] {
 
 #[test]
 fn transfers_that_finished_after_the_backup_are_neither_deleted_nor_repeated() {
-    for level in OLDEST..=NEWEST {
+    for level in 4..=NEWEST {
         let mut pool = Pool::at_level(3, level);
         let [shop, copy] = transfers(&mut pool);
         let backup = pool.state.clone();
@@ -146,7 +146,7 @@ fn transfers_that_finished_after_the_backup_are_neither_deleted_nor_repeated() {
 /// still lists them doesn't prove that they never finished, because it may come from a host that was down.
 #[test]
 fn transfers_whose_end_is_unknown_become_unclaimed_data() {
-    for (level, knows) in (OLDEST..=NEWEST).flat_map(|level| [(level, false), (level, true)]) {
+    for (level, knows) in (4..=NEWEST).flat_map(|level| [(level, false), (level, true)]) {
         let mut pool = Pool::at_level(3, level);
         let volumes = transfers(&mut pool);
         let backup = pool.state.clone();
@@ -157,17 +157,6 @@ fn transfers_whose_end_is_unknown_become_unclaimed_data() {
         assert_named(&losses, "volume shop", "lost-found");
         assert_named(&losses, "volume copy", "lost-found");
     }
-}
-
-#[test]
-fn at_level_4_an_import_on_other_hosts_stays_a_volume_because_their_daemons_may_free_it() {
-    let mut pool = Pool::at_level(4, OLDEST);
-    let [shop, _] = transfers(&mut pool);
-    let mut hosts = pool.hosts();
-    hosts.sort_by_key(|host| pool.state.volume(shop).unwrap().replicas.contains(&(*host).into()));
-    let (state, losses) = recover(&pool.state, &of(&hosts)).unwrap();
-    assert_eq!(state.volume(shop).unwrap().name, "shop-unverified");
-    assert_named(&losses, "volume shop", "shop-unverified");
 }
 
 fn vm_with_two_disks(pool: &mut Pool) -> (VmId, [VolumeId; 2]) {
@@ -243,7 +232,7 @@ fn the_disks_of_vms_and_templates_that_were_being_created_stay() {
 fn a_revert_of_a_vm_is_neither_repeated_nor_undone_and_its_automatic_snapshot_gets_another_week() {
     let mut pool = Pool::new(3);
     let (vm, _) = vm_with_two_disks(&mut pool);
-    let task = begin(&mut pool, VmCommand::SnapshotVm { vm, name: "clean".into(), freeze: false });
+    let task = begin(&mut pool, VmCommand::snapshot(vm, "clean".into(), false));
     settle(&mut pool);
     let before = begin(&mut pool, VmCommand::RevertVm { snapshot: VmSnapshotId(task.0), only_common: false });
     recover_from_every_step(&mut pool, |pool, backup, knows| {
@@ -267,7 +256,7 @@ fn exchanged_snapshots(pool: &mut Pool) -> (VolumeId, PoolState, SnapshotId, Cop
 
 #[test]
 fn a_newer_state_or_the_local_store_says_which_snapshots_exist_at_every_level() {
-    for level in OLDEST..=NEWEST {
+    for level in 4..=NEWEST {
         let mut pool = Pool::at_level(3, level);
         let (volume, backup, new, contents) = exchanged_snapshots(&mut pool);
         let newest = pool.state.clone();
@@ -307,18 +296,16 @@ fn neither_a_store_that_is_behind_nor_a_foreign_one_nor_another_recovery_removes
 }
 
 #[test]
-fn hosts_that_return_later_correct_the_snapshots_from_level_6_on() {
-    for level in OLDEST..=NEWEST {
+fn hosts_that_return_later_correct_the_snapshots_of_a_backup_of_any_level() {
+    for level in 4..=NEWEST {
         let mut pool = Pool::at_level(3, level);
         let (volume, backup, new, contents) = exchanged_snapshots(&mut pool);
         restore(&mut pool, &backup, None, &[]);
         resume(&mut pool);
-        assert_eq!(report(&mut pool, volume, &contents), level >= 6);
-        if level >= 6 {
-            assert_eq!(names(&pool, volume), [format!("found{}", new.0)]);
-            work_is_done(&mut pool, volume);
-            assert!(!report(&mut pool, volume, &contents), "both agree");
-        }
+        assert!(report(&mut pool, volume, &contents));
+        assert_eq!(names(&pool, volume), [format!("found{}", new.0)]);
+        work_is_done(&mut pool, volume);
+        assert!(!report(&mut pool, volume, &contents), "both agree");
     }
 }
 
@@ -405,7 +392,7 @@ fn a_snapshot_with_memory_that_was_taken_since_can_be_reverted_to() {
     for backup in [&running, &taking] {
         assert_named(&restore(&mut pool, backup, Some(&newest), &[]), "snapshot web@warm", "kept");
         resume(&mut pool);
-        pool.accept(VmCommand::StopVm { vm, mode: StopMode::Force }.into());
+        pool.accept(VmCommand::stop(vm, StopMode::Force).into());
         let (epoch, reason) = (pool.epoch(vm), StopReason::Requested);
         pool.accept(VmCommand::VmStopped { vm, epoch, reason }.into());
         begin(&mut pool, VmCommand::RevertVm { snapshot: id, only_common: false });
@@ -450,9 +437,10 @@ fn a_disk_removal_keeps_the_new_replica_until_the_stores_have_reported() {
         let backup = pool.state.clone();
         assert_named(&restore(&mut pool, &backup, None, &[]), "disk h1", "was being removed");
         pool.plan();
-        if level >= 6 {
-            assert_eq!(pool.reject(PoolCommand::CancelTask { task }.into()), "VOLUME_UNAVAILABLE");
-        }
+        let mut replayed = pool.state.clone();
+        replayed.settings.feature_level = 5;
+        assert!(replayed.rehearse(PoolCommand::CancelTask { task }.into(), pool.now_ms).is_ok());
+        assert_eq!(pool.reject(PoolCommand::CancelTask { task }.into()), "VOLUME_UNAVAILABLE");
         assert!(pool.state.volume(volume).unwrap().replicas.contains(&disk), "it may be the only one by now");
     }
 }

@@ -85,14 +85,6 @@ pub enum AlertKind {
     MachineTypeDeprecated,
 }
 
-impl AlertKind {
-    /// Returns the feature level that this kind of alert needs, if it is higher than the level that introduced alerts.
-    #[must_use]
-    pub fn level(self) -> Option<u32> {
-        (self > Self::UnclaimedEnds).then_some(if self > Self::NotificationFailed { 7 } else { 6 })
-    }
-}
-
 /// An alert: a problem that is still present, or whose end has not been notified yet.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Alert {

@@ -3,19 +3,19 @@
 use crate::{
     Command, Outcome,
     alerts::{AlertView, conditions},
-    command::{AlertCommand, RecordDamage, RestartCause, ScrubEnd, VmCommand, VolumeCommand},
+    command::{RecordDamage, RestartCause, ScrubEnd, VmCommand, VolumeCommand},
     explain::{OwnerReports, explain_volume},
     fixture::Pool,
     state::{
-        Alert, AlertKind, BlockRange, Damage, DamageFindings, HaPolicy, Position, ScrubCounts, Volume,
-        VolumeWork, volume::damage_record::DAMAGED_RANGES_MAX,
+        AlertKind, BlockRange, Damage, DamageFindings, HaPolicy, Position, ScrubCounts, Volume, VolumeWork,
+        volume::damage_record::DAMAGED_RANGES_MAX,
     },
 };
 use types::{SnapshotId, TaskId, VolumeId};
 
 /// Creates a pool at feature level `level` with one running VM. Returns the pool and the VM's disk volume.
-fn pool_at(level: u32) -> (Pool, VolumeId) {
-    let mut pool = Pool::at_level(3, level);
+fn with_disk() -> (Pool, VolumeId) {
+    let mut pool = Pool::new(3);
     let vm = pool.running_vm("web", pool.hosts()[0], HaPolicy::Restart);
     let id = pool.disk(vm).id;
     (pool, id)
@@ -73,7 +73,7 @@ fn next_epoch(pool: &mut Pool, id: VolumeId) {
 
 #[test]
 fn damage_outlasts_its_owner_and_ends_when_the_blocks_are_readable_again() {
-    let (mut pool, id) = pool_at(6);
+    let (mut pool, id) = with_disk();
     assert!(!pool.state.needs_damage_check(volume(&pool, id), 0));
     assert!(pool.state.needs_damage_check(volume(&pool, id), 7), "the owner has met a damaged block");
     scrub(&mut pool, id, left(3), Some(at([2])));
@@ -96,7 +96,7 @@ fn damage_outlasts_its_owner_and_ends_when_the_blocks_are_readable_again() {
 
 #[test]
 fn blocks_beyond_the_list_count_until_an_owner_that_knows_them_says_otherwise() {
-    let (mut pool, id) = pool_at(6);
+    let (mut pool, id) = with_disk();
     let many = || at((0..200).map(|block| block * 2));
     pool.accept(report(&pool, id, many(), None));
     let found = damage(&pool, id).unwrap();
@@ -115,7 +115,7 @@ fn blocks_beyond_the_list_count_until_an_owner_that_knows_them_says_otherwise() 
 
 #[test]
 fn a_linked_clone_of_a_damaged_snapshot_is_checked() {
-    let (mut pool, id) = pool_at(6);
+    let (mut pool, id) = with_disk();
     let snapshot =
         SnapshotId(begin(&mut pool, VolumeCommand::TakeSnapshot { volume: id, name: "gold".into() }).0);
     let (epoch, work) = (volume(&pool, id).epoch, VolumeWork::Snapshot { snapshot });
@@ -131,25 +131,8 @@ fn a_linked_clone_of_a_damaged_snapshot_is_checked() {
 }
 
 #[test]
-fn below_level_6_the_last_scrub_counts_and_nothing_new_enters_the_log() {
-    let (mut pool, id) = pool_at(5);
-    scrub(&mut pool, id, left(6), None);
-    assert_eq!(damage(&pool, id).unwrap().text, "the last scrub could not repair at least 2 blocks of 4 KiB");
-    assert_eq!(alerts(&pool), []);
-    assert!(pool.state.check_level(&report(&pool, id, at([2]), None)).is_err());
-    let (object, message) = (String::new(), String::new());
-    let kind = AlertKind::VolumeDamaged;
-    let alert =
-        Alert { kind, object, message, since_ms: 1, raised_ms: None, ended_ms: None, is_notified: false };
-    let alerts = [("key".to_owned(), Some(alert))].into();
-    assert!(pool.state.check_level(&Command::Alert(AlertCommand::SetAlerts { alerts })).is_err());
-    scrub(&mut pool, id, left(0), None);
-    assert_eq!(damage(&pool, id), None);
-}
-
-#[test]
 fn a_scrub_that_fails_is_an_alert_until_one_succeeds() {
-    let (mut pool, id) = pool_at(6);
+    let (mut pool, id) = with_disk();
     scrub(&mut pool, id, ScrubEnd::Failed { problem: "the volume is closed".into() }, None);
     assert_eq!(alerts(&pool), [AlertKind::ScrubFailed]);
     // Every block is readable on some replica, but a repair has failed.

@@ -1,7 +1,7 @@
 //! Imported kernels, initrds, CDs and firmware images.
 
-use crate::content_hash::ContentHash;
 use crate::form::is_default;
+use crate::spec::content_hash::ContentHash;
 use serde::{Deserialize, Serialize};
 use types::{ByteCount, HostId, ImageId};
 

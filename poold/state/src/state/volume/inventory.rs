@@ -86,8 +86,6 @@ pub(crate) struct Evidence<'a> {
     pub(crate) stores: Vec<&'a StoreInventory>,
     /// The hosts that stay in the pool.
     pub(crate) survivors: &'a [HostId],
-    /// The host that runs the recovery; `None` if it is a new machine.
-    pub(crate) leader: Option<HostId>,
 }
 
 impl<'a> Evidence<'a> {

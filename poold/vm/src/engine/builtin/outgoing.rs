@@ -9,7 +9,6 @@ use crate::frame::fence::{SharedGate, lock};
 use crate::frame::gate::Hold;
 use crate::volumes::VolumeSet;
 use migrate::bitmap::WORD_PAGES;
-use migrate::wire::WireVersion;
 use migrate::{
     Identity, PageBitmap, PauseMode, PausedVm, SourceConfig, SourceHandle, SourceTask, SourceVm, SpawnError,
     TrackedSince, VcpuActivity, VmError,
@@ -20,7 +19,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
-use vmm::{Machine, StateVersion};
+use vmm::Machine;
 
 /// Interval between interrupts during the pause. A large request may submit its next part just after one.
 const INTERRUPT_INTERVAL: Duration = Duration::from_millis(1);
@@ -188,13 +187,9 @@ impl SourceVm for OutgoingVm {
         Ok(PausedVm { last_sequences, pause, drain: stopped.elapsed() })
     }
 
-    fn save_state(&self, version: WireVersion) -> Result<Vec<u8>, VmError> {
-        let version = match version {
-            WireVersion::V4 => StateVersion::V4,
-            WireVersion::V5 | WireVersion::V6 | WireVersion::V7 => StateVersion::V5,
-        };
+    fn save_state(&self) -> Result<Vec<u8>, VmError> {
         let state = self.machine.save().map_err(|error| VmError::new("save its state", error))?;
-        state.encode(version).map_err(|error| VmError::new("encode its state", error))
+        state.encode().map_err(|error| VmError::new("encode its state", error))
     }
 
     fn resume(&self) -> Result<(), VmError> {

@@ -278,10 +278,7 @@ impl Resync {
 
     /// Returns the reason why the resync can't make progress, if there is one.
     pub fn obstacle(&self) -> Option<ResyncObstacle> {
-        if self.needs_source().is_some() && self.source.is_none() {
-            return Some(ResyncObstacle::NoSource);
-        }
-        self.rescues.obstacle()
+        (self.needs_source().is_some() && self.source.is_none()).then_some(ResyncObstacle::NoSource)
     }
 
     /// Returns the request that makes the replica being resynced accept live writes after position `issued`, or `None`
@@ -420,7 +417,7 @@ impl Resync {
                 self.begin_pass();
             }
             (SyncRequestKind::Begin, Answer::Done) => self.stage = Stage::Copying,
-            // An older replica refuses both, and its resyncs start over.
+            // Without a bookmark, a resync starts over.
             (SyncRequestKind::GetBookmark, _) => self.forget_next(),
             (SyncRequestKind::SetBookmark, _) => {}
             (SyncRequestKind::Forecast, answer) => self.forecast.answered(answer),

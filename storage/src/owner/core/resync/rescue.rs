@@ -11,17 +11,11 @@
 use super::{Recipient, Resync, SyncError, SyncRequest, SyncRequestKind, copy};
 use crate::owner::core::copy_queue::{BlockRun, FetchMismatch};
 use crate::owner::core::io::Generation;
-use crate::owner::faults::ResyncObstacle;
 use crate::types::View;
-use crate::wire::{Answer, NEEDS_UPGRADE, Request, RequestId};
+use crate::wire::{Answer, Request, RequestId};
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 use types::{BlockIndex, StoreId};
-
-/// Delay before a resync retries an unreadable block that it could not store as damaged. In the meantime the block may
-/// be overwritten, or the pool upgraded.
-const UPGRADE_RETRY: Duration = Duration::from_secs(5);
 
 type Source = (StoreId, Generation);
 
@@ -32,7 +26,6 @@ pub struct Sources {
     /// Whether `usable` contains every in-sync replica. If not, an unreachable or lagging replica might still have an
     /// intact copy of the damaged block.
     pub are_all: bool,
-    pub now: Duration,
 }
 
 /// Outcome of re-reading a damaged block from other replicas during a resync.
@@ -59,17 +52,11 @@ struct Rescue {
     damaged_at: BTreeSet<StoreId>,
     /// The replica with an outstanding request to read or store this block, if any.
     asked: Option<Recipient>,
-    /// Time at which to retry copying this unreadable block; set after a replica has refused to store it as damaged.
-    retry_at: Option<Duration>,
 }
 
 impl Rescues {
     pub(super) fn add(&mut self, blocks: BlockRun) {
         self.blocks.extend(blocks.blocks().map(|block| (BlockIndex(block), Rescue::default())));
-    }
-
-    pub(super) fn obstacle(&self) -> Option<ResyncObstacle> {
-        self.blocks.values().any(|rescue| rescue.retry_at.is_some()).then_some(ResyncObstacle::NeedsUpgrade)
     }
 }
 
@@ -97,7 +84,7 @@ impl Resync {
         let (id, view) = (RequestId(0), self.pass.view);
         let Rescues { blocks, sources, .. } = &mut self.rescues;
         blocks.iter_mut().find_map(|(&block, rescue)| {
-            if rescue.asked.is_some() || rescue.retry_at.is_some_and(|at| sources.now < at) {
+            if rescue.asked.is_some() {
                 return None;
             }
             let untried = sources.usable.iter().find(|(store, _)| !rescue.damaged_at.contains(store));
@@ -127,7 +114,7 @@ impl Resync {
     ) -> Result<Option<SyncRequest>, SyncError> {
         let whom = from.map_or(Recipient::Target, |(store, generation)| Recipient::Source(store, generation));
         let (is_wanted, view) = (self.wanted(), self.pass.view);
-        let Rescues { blocks, sources, finding } = &mut self.rescues;
+        let Rescues { blocks, finding, .. } = &mut self.rescues;
         let Some(rescue) = blocks.get_mut(&block).filter(|rescue| rescue.asked == Some(whom)) else {
             return Ok(None);
         };
@@ -164,10 +151,6 @@ impl Resync {
             (SyncRequestKind::CopyDamaged(_), Answer::Done, _) => {
                 tracing::error!(volume = %self.volume, ?view, %block, "a lost block was copied as damaged");
                 self.end_rescue(block);
-            }
-            (_, Answer::Failed { cause }, _) if cause == NEEDS_UPGRADE => {
-                *finding = Some(RescueOutcome::Unreadable { view, block });
-                *rescue = Rescue { retry_at: Some(sources.now + UPGRADE_RETRY), ..Rescue::default() };
             }
             (_, _, Some(_)) => self.give_up_source(from),
             (ask, answer, None) => return Err(SyncError::new(ask, &answer)),

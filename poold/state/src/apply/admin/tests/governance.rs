@@ -3,7 +3,7 @@
 use crate::{
     Command,
     command::{Govern, HostCommand, JoinHost, NewCa, PoolChange, PoolCommand, UserCommand, VmCommand},
-    features::{self, Feature, NEWEST, OLDEST},
+    features::{self, NEWEST, OLDEST},
     fixture::Pool,
     planner::{LeaderView, plan},
     state::{Host, HostState, Role, StopMode},
@@ -45,7 +45,7 @@ fn the_level_rises_by_one_entry_when_the_last_host_supports_it_and_never_goes_ba
 
 #[test]
 fn vms_of_an_upgraded_pool_are_made_as_its_disks_and_scripts_know_them() {
-    let mut pool = Pool::at_level(3, OLDEST);
+    let mut pool = Pool::at_level(3, 4);
     for host in pool.hosts() {
         pool.accept(version(host, NEWEST));
     }
@@ -58,8 +58,13 @@ fn vms_of_an_upgraded_pool_are_made_as_its_disks_and_scripts_know_them() {
 #[test]
 fn what_a_level_has_brought_is_refused_below_it_with_the_way_out() {
     let pool = Pool::at_level(3, OLDEST);
-    let refused =
-        pool.state.check_feature(Feature::ProvedCopies).expect_err("an older version is in the pool");
+    let start = crate::command::VmCommand::StartVm {
+        vm: types::VmId(1),
+        host: None,
+        in_order: true,
+        for_viewer: false,
+    };
+    let refused = pool.state.check_level(&start.into()).expect_err("an older version is in the pool");
     assert_eq!(refused.reason_code(), "LEVEL_TOO_LOW");
     assert!(refused.remedy().contains("poolctl upgrade status"), "{}", refused.remedy());
 }
@@ -199,7 +204,7 @@ fn a_vm_that_runs_is_not_deleted_and_the_operator_learns_how() {
     let vm = pool.running_vm("web", pool.hosts()[0], crate::state::HaPolicy::Restart);
     let refused = pool.apply(Command::Vm(VmCommand::DeleteVm { vm })).expect_err("it runs");
     assert!(refused.remedy().contains("poolctl vm stop web"), "{}", refused.remedy());
-    pool.accept(Command::Vm(VmCommand::StopVm { vm, mode: StopMode::Force }));
+    pool.accept(Command::Vm(VmCommand::stop(vm, StopMode::Force)));
     assert_eq!(pool.reject(Command::Vm(VmCommand::DeleteVm { vm })), "VM_NOT_STOPPED");
 }
 
@@ -222,7 +227,6 @@ fn a_host_that_never_served_holds_up_neither_a_new_authority_nor_a_new_level() {
             pool.accept(Command::Govern(Govern::SetHostVersion { host, version, feature_level }));
         }
         if level == OLDEST {
-            assert_eq!(pool.reject(Command::Govern(Govern::FinishCaRotation)), "OLD_CERTIFICATE");
             assert_eq!(pool.state.level_supported(), Some(features::NEWEST));
             pool.accept(Command::Govern(Govern::RaiseFeatureLevel { level: features::NEWEST }));
             assert!(!pool.state.host(newcomer).unwrap().is_member(), "it could not follow");

@@ -2,9 +2,9 @@
 
 use crate::{
     Command, Entry, Outcome, Rejection,
-    command::{Govern, HostCommand, JoinHost, PoolChange, PoolCommand, Secret, UserCommand, VolumeCommand},
+    command::{Govern, HostCommand, JoinHost, PoolCommand, Secret, UserCommand, VolumeCommand},
     fixture::{Pool, facts},
-    state::{FIRST_HOST, Granted, NbdPolicy, Role},
+    state::{FIRST_HOST, Granted, Role},
 };
 use types::TokenId;
 
@@ -125,27 +125,4 @@ fn a_joined_host_stays_listed_and_a_key_that_an_admin_replaced_is_kept() {
     cascade(&mut pool, leaked);
     assert_eq!(pool.state.grants_of(leaked, pool.now_ms), [Granted::JoinToken(join)]);
     assert_eq!(pool.state.role_of("kim", &[4; 32]), Some(Role::Viewer));
-}
-
-#[test]
-fn level_5_records_no_grants_and_refuses_the_new_options() {
-    let mut pool = Pool::at_level(1, 5);
-    let (leaked, thief) = token(&mut pool, "user-admin", "admin", HOUR_MS);
-    apply_as(&mut pool, &thief, new_user("bob", Role::Admin)).unwrap();
-    assert!(pool.state.grants.is_empty());
-    let (user, role) = ("admin".to_owned(), Role::Admin);
-    for command in [
-        Govern::CreateAccessToken {
-            user,
-            role,
-            secret_hash: [1; 32],
-            ttl_ms: 1,
-            restricted: true,
-            scope: Default::default(),
-        },
-        Govern::RevokeWithGrants { token: leaked },
-        Govern::SetPool(PoolChange { nbd_policy: Some(NbdPolicy::Any), ..PoolChange::default() }),
-    ] {
-        assert_eq!(pool.reject(command.into()), "LEVEL_TOO_LOW");
-    }
 }

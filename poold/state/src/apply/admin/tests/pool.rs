@@ -7,7 +7,6 @@ use crate::{
         JoinHost, LastSequence, MigrationCommand, NetworkCommand, PoolCommand, SetGroup, VmCommand,
         VolumeCommand,
     },
-    features::{NEWEST, OLDEST},
     fixture::{Pool, facts, init_pool},
     limits::{EVENTS_MAX, REFUSALS_MAX, REQUESTS_MAX, TOKENS_MAX},
     state::{ContentHash, GroupRule, GroupStrength, HaPolicy, Ipv6Mode, NetworkLink},
@@ -116,7 +115,7 @@ fn what_was_refused_without_an_entry_of_its_own_stays_refused() {
 }
 
 #[test]
-fn reports_of_hosts_and_joins_leave_no_refusal_and_old_daemons_keep_none() {
+fn reports_of_hosts_and_joins_leave_no_refusal() {
     let mut pool = Pool::new(2);
     let (host, vm) = (pool.hosts()[1], VmId(9_999));
     let epoch = Epoch(1);
@@ -129,11 +128,6 @@ fn reports_of_hosts_and_joins_leave_no_refusal_and_old_daemons_keep_none() {
     let join = Command::Host(HostCommand::JoinHost(JoinHost { secret_hash: [77; 32], facts: facts(3) }));
     assert!(pool.apply_entry(&entry(&pool, join)).is_err());
     assert_eq!(pool.state.requests.refused_len(), 0);
-    // At feature level 3 the pool state records no rejected requests; a Raft log may begin at such an old level.
-    let mut old = Pool::new(2);
-    old.state.settings.feature_level = 3;
-    assert!(old.apply_entry(&entry(&old, Command::Vm(VmCommand::DeleteVm { vm }))).is_err());
-    assert_eq!(old.state.requests.refused_len(), 0);
     assert!(pool.apply_entry(&entry(&pool, Command::Vm(VmCommand::DeleteVm { vm }))).is_err());
     assert_eq!(pool.state.requests.refused_len(), 1);
 }
@@ -272,38 +266,32 @@ fn an_image_needs_a_holder_and_stays_while_a_vm_boots_from_it() {
 }
 
 #[test]
-fn objects_know_when_they_were_created_as_far_as_all_hosts_keep_that() {
-    for level in [OLDEST, NEWEST] {
-        let mut pool = Pool::at_level(1, level);
-        let of_kernel = pool.state.image(pool.kernel).unwrap().created_ms;
-        pool.now_ms += 1_000;
-        let group = pool.group("web", (GroupRule::AntiAffinity, GroupStrength::Must), &[], &[]);
-        let cpu_profile = CpuProfile::default();
-        pool.accept(ClusterCommand::CreateCluster { name: "fast".into(), cpu_profile }.into());
-        let (link, ipv6) = (NetworkLink::Bridge { bridge: "br0".into() }, Ipv6Mode::default());
-        let create = CreateNetwork { name: "lan".into(), link, addressing: None, ipv6 };
-        pool.accept(NetworkCommand::CreateNetwork(create).into());
-        pool.accept(Command::Pool(PoolCommand::CreateToken { secret_hash: [1; 32], ttl_ms: 1_000 }));
-        let created = |pool: &Pool| {
-            let state = &pool.state;
-            let groups = state.groups.values().map(|group| group.created_ms);
-            let clusters = state.clusters.values().map(|cluster| cluster.created_ms);
-            let networks = state.networks.values().map(|network| network.created_ms);
-            let tokens = state.tokens.values().map(|token| token.created_ms);
-            groups.chain(clusters).chain(networks).chain(tokens).collect::<Vec<_>>()
-        };
-        if level == OLDEST {
-            assert_eq!((of_kernel, created(&pool)), (0, vec![0; 4]));
-            continue;
-        }
-        let at = pool.now_ms;
-        assert_eq!((of_kernel, created(&pool)), (at - 1_000, vec![at; 4]));
-        pool.now_ms += 1_000;
-        let name = Some("shop".into());
-        let renamed = SetGroup { group, name, rule: None, strength: None, vms: None, hosts: None };
-        pool.accept(Command::Group(GroupCommand::SetGroup(renamed)));
-        assert_eq!(created(&pool), vec![at; 4], "a change is no creation");
-    }
+fn objects_know_when_they_were_created() {
+    let mut pool = Pool::new(1);
+    let of_kernel = pool.state.image(pool.kernel).unwrap().created_ms;
+    pool.now_ms += 1_000;
+    let group = pool.group("web", (GroupRule::AntiAffinity, GroupStrength::Must), &[], &[]);
+    let cpu_profile = CpuProfile::default();
+    pool.accept(ClusterCommand::CreateCluster { name: "fast".into(), cpu_profile }.into());
+    let (link, ipv6) = (NetworkLink::Bridge { bridge: "br0".into() }, Ipv6Mode::default());
+    let create = CreateNetwork { name: "lan".into(), link, addressing: None, ipv6 };
+    pool.accept(NetworkCommand::CreateNetwork(create).into());
+    pool.accept(Command::Pool(PoolCommand::CreateToken { secret_hash: [1; 32], ttl_ms: 1_000 }));
+    let created = |pool: &Pool| {
+        let state = &pool.state;
+        let groups = state.groups.values().map(|group| group.created_ms);
+        let clusters = state.clusters.values().map(|cluster| cluster.created_ms);
+        let networks = state.networks.values().map(|network| network.created_ms);
+        let tokens = state.tokens.values().map(|token| token.created_ms);
+        groups.chain(clusters).chain(networks).chain(tokens).collect::<Vec<_>>()
+    };
+    let at = pool.now_ms;
+    assert_eq!((of_kernel, created(&pool)), (at - 1_000, vec![at; 4]));
+    pool.now_ms += 1_000;
+    let name = Some("shop".into());
+    let renamed = SetGroup { group, name, rule: None, strength: None, vms: None, hosts: None };
+    pool.accept(Command::Group(GroupCommand::SetGroup(renamed)));
+    assert_eq!(created(&pool), vec![at; 4], "a change is no creation");
 }
 
 #[test]

@@ -32,7 +32,7 @@ fn the_next_power_on_starts_what_ran_although_a_host_stays_off() {
     for host in &hosts[..2] {
         pool.serve(*host, 2);
         pool.plan();
-        assert_eq!(pool.reject(VmCommand::StartVm { vm: idle, host: None }.into()), "POOL_SHUT_DOWN");
+        assert_eq!(pool.reject(VmCommand::start(idle, None).into()), "POOL_SHUT_DOWN");
     }
     pool.accept(HostCommand::HostLost { host: hosts[2] }.into());
     pool.plan();

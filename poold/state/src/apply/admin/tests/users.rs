@@ -75,7 +75,7 @@ fn every_change_of_a_user_is_recorded_and_no_report_of_a_host() {
     let host = pool.hosts()[0];
     let vm = pool.running_vm("web", host, HaPolicy::Restart);
     let from = pool.state.revision + 1;
-    pool.accept(Command::Vm(VmCommand::StopVm { vm, mode: StopMode::Clean }));
+    pool.accept(Command::Vm(VmCommand::stop(vm, StopMode::Clean)));
     pool.reject(Command::Vm(VmCommand::PauseVm { vm }));
     let (epoch, reason) = (pool.epoch(vm), crate::command::StopReason::Requested);
     let mut report = pool.entry(Command::Vm(VmCommand::VmStopped { vm, epoch, reason }));

@@ -15,8 +15,6 @@ fn targets_are_unique_and_limited_and_keep_their_keys_secret() {
     }
     assert_eq!(pool.reject(pool.run_backup(BackupSource::Vm(vm))), "TOO_MANY_BACKUP_TARGETS");
     assert!(!format!("{:?} {:?}", pool.state, pool.add_target("e")).contains("5ec2e7ed"));
-    let mut old = Pool::at_level(1, 5);
-    assert!(old.apply(old.add_target("nas")).is_err());
 }
 
 #[test]

@@ -1,7 +1,6 @@
 //! Tests of restores, replacements and test restores.
 
 use super::*;
-use crate::spec::PcSpec;
 use crate::{
     apply::vm::tests::{
         pc::{windows, with_qemu},
@@ -17,10 +16,7 @@ use crate::{
         TransferKey,
     },
 };
-use types::{
-    ByteCount, NetworkId, VolumeId,
-    pc::{DiskModel, DiskProfile, GuestOs},
-};
+use types::{ByteCount, NetworkId, VolumeId, pc::DiskModel};
 
 fn restore(name: &str, replace: Option<VmId>) -> BackupWork {
     let options = Box::new(RestoreOptions { name: name.into(), replace, ..RestoreOptions::default() });
@@ -120,7 +116,7 @@ fn a_replacement_takes_the_place_of_the_old_vm_once_that_has_stopped() {
     let task = pool.begin_job(restore("web", Some(old)));
     assert_eq!(pool.vm_state(old), "running");
     let new = deliver(&mut pool, task, restored_vm(&spec));
-    assert_eq!(pool.reject(VmCommand::StartVm { vm: new, host: None }.into()), "BACKUP_BUSY");
+    assert_eq!(pool.reject(VmCommand::start(new, None).into()), "BACKUP_BUSY");
     let waiting = pool.state.clone();
     pool.settled(PoolCommand::CancelTask { task });
     assert_eq!((pool.state.vms.len(), pool.state.volumes.len(), &pool.vm(old).spec), (2, 2, &spec));
@@ -215,18 +211,4 @@ fn a_test_vm_is_isolated_and_deleted_however_its_attempt_ends() {
             (1, 1, alerts)
         );
     }
-}
-
-#[test]
-fn a_pool_at_level_6_restores_no_vm_with_modern_disks() {
-    let (mut pool, vm) = with_vm();
-    let mut spec = pool.vm(vm).spec.clone();
-    spec.pc = Some(Box::new(PcSpec { disk_profile: DiskProfile::Modern, ..PcSpec::new(GuestOs::Linux) }));
-    pool.back_up(vm);
-    let task = pool.begin_job(restore("copy", None));
-    let (attempt, vm) = (pool.job(task).current(), Some(Box::new(restored_vm(&spec))));
-    let command = BackupCommand::Restored { attempt, disks: Vec::new(), vm, details: Box::default() }.into();
-    pool.state.check_level(&command).unwrap();
-    pool.state.settings.feature_level = 6;
-    pool.state.check_level(&command).unwrap_err();
 }

@@ -21,7 +21,7 @@ use types::{ByteCount, Epoch, VmSnapshotId};
 #[test]
 fn one_hidden_snapshot_keeps_backups_incremental_across_migration_shutdown_and_revert() {
     let (mut pool, vm) = with_vm();
-    let own = VmSnapshotId(pool.begun(VmCommand::SnapshotVm { vm, name: "own".into(), freeze: true }).0);
+    let own = VmSnapshotId(pool.begun(VmCommand::snapshot(vm, "own".into(), true)).0);
     pool.back_up(vm);
     let (migration, _) = pool.start_migration(vm, None);
     let task = pool.begin_backup(vm);
@@ -45,7 +45,7 @@ fn no_stage_of_a_backup_blocks_a_user_or_leaves_a_snapshot() {
     let mut pool = with_qemu(3);
     pool.accept(pool.add_target("nas"));
     let (vm, _) = windows(&mut pool, "desk");
-    let snapshot = VmSnapshotId(pool.begun(VmCommand::SnapshotVm { vm, name: "own".into(), freeze: true }).0);
+    let snapshot = VmSnapshotId(pool.begun(VmCommand::snapshot(vm, "own".into(), true)).0);
     let (volume, part) = (pool.disk(vm).id, pool.disk(vm).snapshots[0]);
     pool.back_up(vm);
     assert_eq!(pool.repository().base.as_ref().unwrap().disks.len(), 2, "the firmware volume is included");
@@ -61,7 +61,7 @@ fn no_stage_of_a_backup_blocks_a_user_or_leaves_a_snapshot() {
             2,
         ),
         (VmCommand::CloneVm { vm, name: "twin".into(), disks: DiskCloning::Linked }.into(), 2),
-        (VmCommand::StartVm { vm, host: None }.into(), 2),
+        (VmCommand::start(vm, None).into(), 2),
         (PoolCommand::CancelTask { task }.into(), 2),
         (pool.set_vm(vm, |spec| spec.vcpus = 1), 2),
         (VmCommand::DeleteVm { vm }.into(), 0),

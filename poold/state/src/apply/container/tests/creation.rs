@@ -62,7 +62,6 @@ fn bad_settings_are_rejected_with_their_cause() {
     }
     assert_eq!(pool.reject(pool.set_vm(vm, |spec| _ = spec.disks.remove(0))), "CONTAINER_ROOT_DISK");
     assert_eq!(pool.reject(pool.set_vm(vm, |spec| spec.container = None)), "CONTAINER_ROOT_DISK");
-    assert_eq!(Pool::at_level(1, 5).reject(secret("key")), "LEVEL_TOO_LOW");
 }
 
 #[test]
@@ -103,8 +102,7 @@ fn mounts_and_empty_volumes_follow_clones_and_reverts() {
     let (mut pool, vm) = with_container();
     let disks = DiskCloning::Linked;
     pool.powers_off(vm);
-    let snapshot =
-        VmSnapshotId(pool.complete(VmCommand::SnapshotVm { vm, name: "unused".into(), freeze: false }).0);
+    let snapshot = VmSnapshotId(pool.complete(VmCommand::snapshot(vm, "unused".into(), false)).0);
     pool.complete(VmCommand::CloneVm { vm, name: "a".into(), disks });
     pool.start(vm, None);
     pool.boots(vm);

@@ -99,8 +99,7 @@ fn revert_returns_to_the_root_from_before_two_updates() {
     let (mut pool, vm, first) = with_new_image();
     pool.powers_off(vm);
     let before = (pool.disk(vm).id, pool.layout("db"));
-    let snapshot =
-        VmSnapshotId(pool.complete(VmCommand::SnapshotVm { vm, name: "old".into(), freeze: false }).0);
+    let snapshot = VmSnapshotId(pool.complete(VmCommand::snapshot(vm, "old".into(), false)).0);
     pool.complete(first);
     let third = pool.container_image("v3", &["/data"]);
     pool.complete(update(vm, third));
@@ -113,14 +112,9 @@ fn a_snapshot_keeps_the_old_root_and_its_image() {
     let (mut pool, vm, update) = with_new_image();
     pool.powers_off(vm);
     let old = pool.disk(vm).id;
-    let snapshot =
-        VmSnapshotId(pool.complete(VmCommand::SnapshotVm { vm, name: "old".into(), freeze: false }).0);
+    let snapshot = VmSnapshotId(pool.complete(VmCommand::snapshot(vm, "old".into(), false)).0);
     let task = pool.complete(update);
     assert_eq!((pool.task_state(task), pool.vm_state(vm)), ("done", "stopped"));
-    let mut released = pool.state.clone();
-    released.settings.feature_level = 6;
-    let refused = released.rehearse(VmCommand::RevertVm { snapshot, only_common: false }.into(), pool.now_ms);
-    assert_eq!(refused.unwrap_err().reason_code(), "CONTAINER_ROOT_REPLACED");
     pool.collect_after(CONTAINER_KEEP_MS);
     pool.complete(VmCommand::CloneVmSnapshot { snapshot, name: "a".into(), disks: DiskCloning::Linked });
     assert_eq!(pool.layout("a"), "v1 a-disk1:/logs a-disk2:/data");

@@ -215,14 +215,14 @@ fn a_volume_whose_only_copy_is_on_a_broken_disk_names_it() {
     pool.accept(DiskCommand::DiskFailed { disk: broken, problem: "it is not mounted".into() }.into());
     let problem = pool.state.why_unavailable(pool.disk(vm)).unwrap();
     assert!(problem.contains("/mnt/b") && problem.contains("it is not mounted"), "{problem}");
-    assert_eq!(pool.reject(VmCommand::StartVm { vm, host: None }.into()), "VOLUME_UNAVAILABLE");
+    assert_eq!(pool.reject(VmCommand::start(vm, None).into()), "VOLUME_UNAVAILABLE");
     // The broken disk can't be removed, because it holds a volume's only replica, which can't be copied elsewhere.
     for copies in [Copies::AsMany, Copies::MayBeFewer] {
         let remove = DiskCommand::RemoveDisk { disk: broken, copies };
         assert_eq!(pool.reject(remove.into()), "DISK_HAS_LAST_COPY");
     }
     serve(&mut pool, broken);
-    pool.accept(VmCommand::StartVm { vm, host: None }.into());
+    pool.accept(VmCommand::start(vm, None).into());
 }
 
 #[test]
@@ -244,12 +244,10 @@ fn the_disks_of_a_removed_host_go_with_it() {
 
 #[test]
 fn what_a_process_of_an_older_version_has_open_stays_on_first_disks() {
-    let mut pool = Pool::at_level(3, crate::features::OLDEST);
+    let mut pool = Pool::at_level(3, 4);
     let hosts = pool.hosts();
     let vm = pool.running_vm("web", hosts[1], HaPolicy::Restart);
     let volume = pool.disk(vm).id;
-    let too_early = DiskCommand::AddDisk { host: hosts[0], path: "/mnt/b".into() };
-    assert_eq!(pool.reject(too_early.into()), "LEVEL_TOO_LOW");
     for host in &hosts {
         let (version, feature_level) = ("next".to_owned(), crate::features::NEWEST);
         pool.accept(Govern::SetHostVersion { host: *host, version, feature_level }.into());

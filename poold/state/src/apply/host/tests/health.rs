@@ -28,11 +28,11 @@ fn the_vm_of_an_unfenced_host_starts_nowhere_else_without_proof() {
         let stopping = pool.running_vm("db", host, HaPolicy::Restart);
         let (outdated, restored) = (disarm_and_arm(&mut pool, host), disarm_and_arm(&mut pool, host));
         pool.accept(outdated);
-        pool.accept(VmCommand::StopVm { vm: stopping, mode: StopMode::Clean }.into());
+        pool.accept(VmCommand::stop(stopping, StopMode::Clean).into());
         pool.accept(HostCommand::HostLost { host }.into());
         pool.plan();
         assert_eq!([pool.host_of(vm), pool.host_of(stopping)], [Some(host); 2]);
-        assert_eq!(pool.reject(VmCommand::StopVm { vm, mode: StopMode::Force }.into()), "MAY_STILL_RUN");
+        assert_eq!(pool.reject(VmCommand::stop(vm, StopMode::Force).into()), "MAY_STILL_RUN");
         pool.accept(if is_confirmed_dead { HostCommand::ConfirmDead { host }.into() } else { restored });
         pool.plan();
         assert!(pool.host_of(vm).is_some_and(|other| other != host) && pool.host_of(stopping).is_none());

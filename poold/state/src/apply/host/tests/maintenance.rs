@@ -3,7 +3,7 @@
 use crate::{
     Command, Outcome,
     command::{HostCommand, ImageCommand, MigrationCommand, PoolCommand, VmCommand},
-    features::{NEWEST, OLDEST},
+    features::NEWEST,
     fixture::{Pool, hosts_of},
     limits::{MOVES_OUT_MAX, PLANNED_MOVE_RETRY_MS, PLANNED_WORK_MS},
     state::{GroupRule, GroupStrength, HaPolicy, Host, HostMaintenance, StopMode, TaskState},
@@ -36,10 +36,7 @@ fn no_vm_comes_to_a_cordoned_host_and_none_leaves_it() {
     let there = pool.running_vm("there", hosts[1], HaPolicy::Restart);
     pool.accept(Command::Host(HostCommand::CordonHost { host: hosts[0] }));
     let new = pool.stopped_vm("new", HaPolicy::Restart);
-    assert_eq!(
-        pool.reject(Command::Vm(VmCommand::StartVm { vm: new, host: Some(hosts[0]) })),
-        "HOST_OUT_OF_SERVICE"
-    );
+    assert_eq!(pool.reject(Command::Vm(VmCommand::start(new, Some(hosts[0])))), "HOST_OUT_OF_SERVICE");
     pool.start(new, None);
     assert_eq!(pool.host_of(new), Some(hosts[1]));
     assert_eq!(pool.state.migration_target(there).unwrap_err().reason_code(), "NO_HOST_FITS");
@@ -75,20 +72,6 @@ fn a_drain_moves_every_vm_away_and_a_restore_brings_them_back() {
     assert_ne!(pool.host_of(moved[0]), Some(hosts[0]));
     assert!(moved[1..].iter().all(|vm| pool.host_of(*vm) == Some(hosts[0])));
     assert_eq!(pool.host_of(settled), Some(hosts[1]));
-}
-
-#[test]
-fn an_old_pool_waits_until_the_deadline_of_a_drain_for_what_cannot_move() {
-    let mut pool = Pool::at_level(2, OLDEST);
-    let hosts = pool.hosts();
-    let stuck = vms(&mut pool, hosts[0], 1)[0];
-    pool.accept(Command::Host(HostCommand::CordonHost { host: hosts[1] }));
-    let task = drain(&mut pool, hosts[0]);
-    pool.run_migrations();
-    assert_eq!((pool.task_state(task), pool.host_of(stuck)), ("running", Some(hosts[0])));
-    pool.now_ms += PLANNED_WORK_MS;
-    pool.plan();
-    assert_eq!((pool.task_state(task), duty(&pool, hosts[0])), ("failed", "cordoned"));
 }
 
 #[test]
@@ -225,7 +208,7 @@ fn a_stopped_vm_forgets_its_home_and_does_not_hold_a_restore_up() {
     drain(&mut pool, hosts[0]);
     pool.run_migrations();
     assert_eq!(pool.vm(vm).home, Some(hosts[0]));
-    pool.accept(Command::Vm(VmCommand::StopVm { vm, mode: StopMode::Clean }));
+    pool.accept(Command::Vm(VmCommand::stop(vm, StopMode::Clean)));
     let epoch = pool.epoch(vm);
     pool.accept(Command::Vm(VmCommand::VmStopped {
         vm,
@@ -260,10 +243,7 @@ fn a_dead_host_gives_its_vms_without_ha_free_only_when_somebody_vouches_for_it()
     let vm = pool.running_vm("pet", hosts[0], HaPolicy::None);
     assert_eq!(pool.reject(Command::Host(HostCommand::ConfirmDead { host: hosts[0] })), "HOST_NOT_LOST");
     pool.accept(Command::Host(HostCommand::HostLost { host: hosts[0] }));
-    assert_eq!(
-        pool.reject(Command::Vm(VmCommand::StartVm { vm, host: Some(hosts[1]) })),
-        "VM_ALREADY_PLACED"
-    );
+    assert_eq!(pool.reject(Command::Vm(VmCommand::start(vm, Some(hosts[1])))), "VM_ALREADY_PLACED");
     let (epoch, disk) = (pool.epoch(vm), pool.disk(vm).epoch);
     pool.accept(Command::Host(HostCommand::ConfirmDead { host: hosts[0] }));
     assert!(pool.epoch(vm) > epoch && pool.disk(vm).epoch > disk, "the old copy is fenced");
@@ -348,7 +328,7 @@ fn a_zone_that_looks_like_another_one_is_refused() {
 
 #[test]
 fn zones_of_an_older_pool_stay_as_they_are_and_go_on_working() {
-    let mut pool = Pool::at_level(3, OLDEST);
+    let mut pool = Pool::at_level(3, 4);
     let hosts = pool.hosts();
     for (host, zone) in hosts.iter().zip(["a", "A", " a"]) {
         pool.accept(label(*host, "zone", Some(zone)));
@@ -383,7 +363,7 @@ fn no_vm_comes_to_a_host_that_cannot_run_any() {
     report(&mut pool, hosts[1], Some("poold-vm is missing")).unwrap();
     assert_eq!(pool.state.host(hosts[1]).unwrap().problem(), Some("poold-vm is missing"));
     let new = pool.stopped_vm("new", HaPolicy::Restart);
-    let start = Command::Vm(VmCommand::StartVm { vm: new, host: Some(hosts[1]) });
+    let start = Command::Vm(VmCommand::start(new, Some(hosts[1])));
     assert_eq!(pool.reject(start), "HOST_UNABLE");
     let blockers = pool.state.migration_blockers(web, Some(hosts[1]));
     assert!(blockers[0].to_string().contains("h2 can't run VMs: poold-vm is missing"), "{blockers:?}");
@@ -435,9 +415,4 @@ fn only_the_host_itself_says_what_it_cannot_do() {
     assert_eq!(pool.reject(label(hosts[0], "@problem", None)), "BAD_NAME");
     pool.accept(label(hosts[0], "zone", Some("a")));
     assert_eq!(pool.state.host(hosts[0]).unwrap().operator_labels().count(), 1);
-    // At an old feature level, a host can't report that it is unable to run VMs, since older daemons wouldn't
-    // understand the report.
-    let mut pool = Pool::at_level(2, OLDEST);
-    let host = pool.hosts()[0];
-    assert!(report(&mut pool, host, Some("no /dev/kvm")).is_err());
 }

@@ -67,8 +67,7 @@ fn a_start_at_a_host_that_is_lost_fails_its_task_and_a_stop_ends_at_once() {
     let start = pool.start(starting, Some(host));
     let stopping = pool.running_vm("stopping", host, HaPolicy::Restart);
     let epoch = pool.epoch(stopping);
-    let crate::Outcome::Task(stop) =
-        pool.accept(Command::Vm(VmCommand::StopVm { vm: stopping, mode: StopMode::Clean }))
+    let crate::Outcome::Task(stop) = pool.accept(Command::Vm(VmCommand::stop(stopping, StopMode::Clean)))
     else {
         panic!("a stop answers with its task")
     };

@@ -86,7 +86,7 @@ fn recovery_from_a_lost_source_waits_for_the_target() {
 #[test]
 fn a_stop_completes_when_both_hosts_are_lost() {
     let (mut pool, vm, _, hosts) = armed(HaPolicy::Restart);
-    pool.accept(Command::Vm(VmCommand::StopVm { vm, mode: StopMode::Clean }));
+    pool.accept(Command::Vm(VmCommand::stop(vm, StopMode::Clean)));
     pool.accept(lost(hosts[0]));
     assert_eq!(pool.host_of(vm), Some(hosts[0]));
     pool.accept(lost(hosts[1]));

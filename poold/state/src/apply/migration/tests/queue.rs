@@ -147,7 +147,7 @@ fn a_move_that_waits_can_be_cancelled_and_ends_with_its_vm_or_its_time() {
     pool.accept(Command::Migration(MigrationCommand::CancelMigration { migration: cancelled }));
     assert_eq!(outcome(&pool, cancelled), ("aborted", "cancelled", "cancelled"));
     let vm = pool.migration(stopped).vm;
-    pool.accept(Command::Vm(VmCommand::StopVm { vm, mode: crate::state::StopMode::Force }));
+    pool.accept(Command::Vm(VmCommand::stop(vm, crate::state::StopMode::Force)));
     assert_eq!(outcome(&pool, stopped), ("aborted", "cancelled", "cancelled"));
     let (vm, epoch) = (pool.migration(failed).vm, pool.migration(failed).from_epoch);
     pool.accept(Command::Vm(VmCommand::VmFailed { vm, epoch, problem: "its process died".into() }));

@@ -162,7 +162,7 @@ fn a_migration_locks_its_vm_and_reserves_memory_at_the_target() {
     assert_eq!(pool.reject(start(vm, None)), "VM_IS_MIGRATING");
     assert_eq!(pool.reject(Command::Vm(VmCommand::PauseVm { vm })), "VM_IS_MIGRATING");
     let fourth = pool.stopped_vm("fourth", HaPolicy::Restart);
-    let there = Command::Vm(VmCommand::StartVm { vm: fourth, host: Some(hosts[1]) });
+    let there = Command::Vm(VmCommand::start(fourth, Some(hosts[1])));
     assert_eq!(pool.reject(there.clone()), "NOT_ENOUGH_MEMORY");
     pool.accept(Command::Migration(MigrationCommand::CancelMigration { migration: id }));
     pool.accept(there);
@@ -277,12 +277,12 @@ fn a_stop_aborts_before_the_commit_and_waits_after_it() {
     let hosts = pool.hosts();
     let vm = pool.running_vm("web", hosts[0], HaPolicy::Restart);
     let id = pool.copying(vm, hosts[1]);
-    pool.accept(Command::Vm(VmCommand::StopVm { vm, mode: StopMode::Clean }));
+    pool.accept(Command::Vm(VmCommand::stop(vm, StopMode::Clean)));
     assert_eq!((progress(&pool, id), pool.vm_state(vm)), (("aborted", "cancelled", "cancelled"), "stopping"));
 
     let vm = pool.running_vm("db", hosts[0], HaPolicy::Restart);
     let id = pool.committed(vm, hosts[1]);
-    pool.accept(Command::Vm(VmCommand::StopVm { vm, mode: StopMode::Clean }));
+    pool.accept(Command::Vm(VmCommand::stop(vm, StopMode::Clean)));
     assert_eq!(pool.migration(id).phase, MigrationPhase::Committed);
     let epoch = pool.epoch(vm);
     pool.accept(Command::Vm(VmCommand::VmStopped { vm, epoch, reason: StopReason::Requested }));

@@ -130,7 +130,6 @@ fn automatic_balancing_acts_only_above_its_threshold() {
     let mut pool = uneven();
     assert_eq!(start_automatic(&mut pool), None);
     assert_eq!(pool.reject(automate(9)), "OUT_OF_RANGE");
-    assert_eq!(Pool::at_level(1, 5).reject(automate(20)), "LEVEL_TOO_LOW");
     pool.accept(automate(75));
     assert_eq!(start_automatic(&mut pool), None);
     pool.accept(automate(74));

@@ -16,10 +16,7 @@ fn vms_that_must_be_apart_never_meet() {
     let one = pool.running_vm("one", hosts[0], HaPolicy::Restart);
     let two = pool.stopped_vm("two", HaPolicy::Restart);
     pool.group("spread", (AntiAffinity, Must), &[one, two], &[]);
-    assert_eq!(
-        pool.reject(Command::Vm(VmCommand::StartVm { vm: two, host: Some(hosts[0]) })),
-        "GROUP_FORBIDS"
-    );
+    assert_eq!(pool.reject(Command::Vm(VmCommand::start(two, Some(hosts[0])))), "GROUP_FORBIDS");
     pool.start(two, None);
     assert_eq!(pool.host_of(two), Some(hosts[1]));
     pool.runs(two);
@@ -43,10 +40,7 @@ fn a_vm_on_its_way_counts_where_it_goes() {
     pool.group("spread", (AntiAffinity, Must), &[one, two], &[]);
     pool.start_migration(one, Some(hosts[1]));
     for taken in &hosts[..2] {
-        assert_eq!(
-            pool.reject(Command::Vm(VmCommand::StartVm { vm: two, host: Some(*taken) })),
-            "GROUP_FORBIDS"
-        );
+        assert_eq!(pool.reject(Command::Vm(VmCommand::start(two, Some(*taken)))), "GROUP_FORBIDS");
     }
     pool.start(two, Some(hosts[2]));
 }
@@ -78,10 +72,7 @@ fn rules_about_hosts_hold_for_starts_and_recoveries() {
     let banned = pool.stopped_vm("banned", HaPolicy::Restart);
     pool.group("licence", (OnHosts, Must), &[licensed], &hosts[..2]);
     pool.group("ban", (NotOnHosts, Must), &[banned], &hosts[..2]);
-    assert_eq!(
-        pool.reject(Command::Vm(VmCommand::StartVm { vm: licensed, host: Some(hosts[2]) })),
-        "GROUP_FORBIDS"
-    );
+    assert_eq!(pool.reject(Command::Vm(VmCommand::start(licensed, Some(hosts[2])))), "GROUP_FORBIDS");
     pool.start(licensed, Some(hosts[0]));
     pool.start(banned, None);
     assert_eq!(pool.host_of(banned), Some(hosts[2]));

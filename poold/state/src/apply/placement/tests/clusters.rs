@@ -82,7 +82,7 @@ fn vms_start_move_and_recover_within_their_cluster() {
     pool.accept(put_host(hosts[3], Some(cluster)));
     let vm = pool.stopped_vm("web", HaPolicy::Restart);
     pool.accept(put_vm(vm, Some(cluster)));
-    assert_eq!(pool.reject(Command::Vm(VmCommand::StartVm { vm, host: Some(hosts[0]) })), "OUTSIDE_CLUSTER");
+    assert_eq!(pool.reject(Command::Vm(VmCommand::start(vm, Some(hosts[0])))), "OUTSIDE_CLUSTER");
     pool.start(vm, None);
     assert_eq!(pool.host_of(vm), Some(hosts[2]));
     assert_eq!(pool.vm(vm).cpu, cpu(CpuProfile::Level3).features, "what the cluster's profile says");
@@ -131,10 +131,7 @@ fn a_host_that_supports_the_profile_no_more_gets_no_vm() {
     pool.accept(Command::Host(HostCommand::SetHostCpu { host: hosts[2], cpu: cpu(CpuProfile::Level2) }));
     let vm = pool.stopped_vm("web", HaPolicy::Restart);
     pool.accept(put_vm(vm, Some(cluster)));
-    assert_eq!(
-        pool.reject(Command::Vm(VmCommand::StartVm { vm, host: Some(hosts[2]) })),
-        "CLUSTER_CPU_LACKS_FEATURES"
-    );
+    assert_eq!(pool.reject(Command::Vm(VmCommand::start(vm, Some(hosts[2])))), "CLUSTER_CPU_LACKS_FEATURES");
 }
 
 #[test]

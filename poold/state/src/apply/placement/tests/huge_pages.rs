@@ -30,7 +30,7 @@ fn a_vm_with_huge_pages_comes_to_hosts_that_have_enough_of_them_free() {
     let hosts = pool.hosts();
     assert_eq!(pool.reject(create(&pool, "odd", ByteCount(2 * GIB + 4096))), "NOT_WHOLE_HUGE_PAGES");
     let (web, more) = (vm(&mut pool, "web"), vm(&mut pool, "more"));
-    let start = |vm, host| Command::Vm(VmCommand::StartVm { vm, host });
+    let start = |vm, host| Command::Vm(VmCommand::start(vm, host));
     assert_eq!(pool.reject(start(web, Some(hosts[1]))), "NOT_ENOUGH_HUGE_PAGES");
     assert_eq!(pool.reject(start(web, None)), "NO_HOST_FITS");
     pool.accept(keeps(hosts[1], 3 * GIB));
@@ -78,10 +78,7 @@ fn a_move_needs_huge_pages_at_its_target_and_never_brings_them_on_demand() {
     // A migrating VM reserves its huge pages on both the source and the target.
     let (migration, _) = pool.start_migration(web, None);
     let other = vm(&mut pool, "other");
-    assert_eq!(
-        pool.reject(Command::Vm(VmCommand::StartVm { vm: other, host: Some(hosts[1]) })),
-        "NOT_ENOUGH_HUGE_PAGES"
-    );
+    assert_eq!(pool.reject(Command::Vm(VmCommand::start(other, Some(hosts[1])))), "NOT_ENOUGH_HUGE_PAGES");
     pool.finish(migration);
     assert_eq!(pool.host_of(web), Some(hosts[1]));
     pool.start(other, Some(hosts[0]));

@@ -133,7 +133,7 @@ fn they_stop_the_other_way_round() {
     ends(&mut pool, web);
     assert_eq!([db, app].map(|vm| awaited(&pool, vm)), [Some(app), None]);
     // A forced stop doesn't wait for the start order.
-    pool.accept(VmCommand::StopVm { vm: db, mode: StopMode::Force }.into());
+    pool.accept(VmCommand::stop(db, StopMode::Force).into());
     assert_eq!(awaited(&pool, db), None);
 }
 
@@ -177,7 +177,7 @@ fn members_that_fail_or_leave_hold_nobody_up() {
     let (epoch, problem) = (pool.epoch(db), "its kernel is damaged".to_owned());
     pool.accept(VmCommand::VmFailed { vm: db, epoch, problem }.into());
     assert_eq!([app, web].map(|vm| awaited(&pool, vm)), [None, Some(app)]);
-    pool.accept(VmCommand::StopVm { vm: app, mode: StopMode::Force }.into());
+    pool.accept(VmCommand::stop(app, StopMode::Force).into());
     ends(&mut pool, app);
     assert_eq!(awaited(&pool, web), None);
     pool.accept(VmCommand::DeleteVm { vm: app }.into());

@@ -74,9 +74,9 @@ fn command(pool: &Pool, (kind, a, b, c): Roll) -> Command {
         3 => Command::Volume(VolumeCommand::DeleteVolume { volume }),
         4 if b > 200 => Command::Vm(VmCommand::StartVmInOrder { vm }),
         5 if b > 220 => Command::Vm(VmCommand::StopVmInOrder { vm }),
-        4 | 5 => Command::Vm(VmCommand::StartVm { vm, host: (a < 128).then_some(host) }),
+        4 | 5 => Command::Vm(VmCommand::start(vm, (a < 128).then_some(host))),
         6 if b < 64 => Command::Vm(VmCommand::RebootVm { vm, mode }),
-        6 => Command::Vm(VmCommand::StopVm { vm, mode }),
+        6 => Command::Vm(VmCommand::stop(vm, mode)),
         7 if b > 160 => Command::Vm(VmCommand::SuspendVm { vm }),
         7 if b > 150 => Command::Vm(VmCommand::SnapshotVmWithMemory { vm, name: format!("s{c}") }),
         7 if b > 140 => Command::Vm(VmCommand::WakeVm { vm, host: None, discard: a < 64 }),
@@ -319,7 +319,7 @@ fn of_vm_snapshot(pool: &Pool, vm: VmId, (a, b): (u8, u8)) -> Command {
     let all = pool.state.vm_snapshots.keys().copied().collect::<Vec<_>>();
     let snapshot = pick(&all, a, VmSnapshotId(9_999));
     let command = match b % 6 {
-        0 | 1 => VmCommand::SnapshotVm { vm, name: format!("v{a}"), freeze: a < 128 },
+        0 | 1 => VmCommand::snapshot(vm, format!("v{a}"), a < 128),
         2 => VmCommand::DeleteVmSnapshot { snapshot },
         3 => VmCommand::RevertVm { snapshot, only_common: a < 64 },
         4 => VmCommand::CloneVmSnapshot { snapshot, name: format!("w{a}"), disks: DiskCloning::Linked },

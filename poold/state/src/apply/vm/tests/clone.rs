@@ -124,7 +124,7 @@ fn a_copy_gets_first_settings_and_knows_of_a_guest_that_takes_none() {
             pool.accept(VmCommand::VmSeedRead { vm, epoch }.into());
         }
         if steps > 0 {
-            pool.accept(VmCommand::StopVm { vm, mode: StopMode::Clean }.into());
+            pool.accept(VmCommand::stop(vm, StopMode::Clean).into());
             pool.accept(VmCommand::VmStopped { vm, epoch, reason: StopReason::Requested }.into());
         }
         assert_eq!(pool.vm(vm).seed_use, of_origin, "{name}");

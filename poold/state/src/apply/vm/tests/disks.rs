@@ -16,7 +16,7 @@ fn create(pool: &mut Pool, template: TemplateId, name: &str) -> VmId {
     settle(pool);
     let vm = pool.state.resolve_vm(name).expect("it was created").id;
     pool.runs(vm);
-    pool.accept(VmCommand::StopVm { vm, mode: StopMode::Clean }.into());
+    pool.accept(VmCommand::stop(vm, StopMode::Clean).into());
     let epoch = pool.epoch(vm);
     pool.accept(VmCommand::VmStopped { vm, epoch, reason: StopReason::Requested }.into());
     vm
@@ -57,9 +57,7 @@ fn a_vm_is_deleted_with_its_own_disks_and_attached_ones_keep_their_snapshots() {
     let vm = create(&mut pool, template, "web");
     let (own, attached) = (pool.disk(vm).id, pool.volume("data"));
     pool.accept(pool.set_vm(vm, |spec| spec.disks.push(attached.into())));
-    let Outcome::Task(task) =
-        pool.accept(VmCommand::SnapshotVm { vm, name: "monday".into(), freeze: false }.into())
-    else {
+    let Outcome::Task(task) = pool.accept(VmCommand::snapshot(vm, "monday".into(), false).into()) else {
         panic!("a task")
     };
     settle(&mut pool);

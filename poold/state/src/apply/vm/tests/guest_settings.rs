@@ -52,7 +52,7 @@ fn running(mut pool: Pool) -> (Pool, VmId, NetworkId) {
 }
 
 fn stop(pool: &mut Pool, vm: VmId) {
-    pool.accept(VmCommand::StopVm { vm, mode: StopMode::Clean }.into());
+    pool.accept(VmCommand::stop(vm, StopMode::Clean).into());
     let epoch = pool.epoch(vm);
     pool.accept(VmCommand::VmStopped { vm, epoch, reason: StopReason::Requested }.into());
 }
@@ -85,7 +85,7 @@ fn keys(key: &str) -> UserKeys {
 }
 
 fn snapshot(pool: &mut Pool, vm: VmId, name: &str) -> VmSnapshotId {
-    pool.accept(VmCommand::SnapshotVm { vm, name: name.into(), freeze: false }.into());
+    pool.accept(VmCommand::snapshot(vm, name.into(), false).into());
     settle(pool);
     pool.state.resolve_vm_snapshot(&format!("web@{name}")).unwrap().id
 }
@@ -176,22 +176,4 @@ fn a_clone_and_a_vm_get_other_settings_and_unused_texts_go() {
     assert_eq!((seed(&pool, "web").network_config, pool.state.seed_texts.len()), (None, 1));
     set(&mut pool, vm, |spec| spec.seed = None);
     assert_eq!(pool.reject(set_seed(&pool, vm, SeedChange::default())), "VM_WITHOUT_SEED");
-}
-
-#[test]
-fn at_level_5_nics_and_seeds_stay_as_release_0_2_has_them() {
-    let (mut pool, vm, dmz) = running(Pool::at_level(3, 5));
-    let mac = pool.vm(vm).spec.nics[0].mac;
-    assert_ne!(set(&mut pool, vm, |spec| spec.nics[0] = NicSpec { mac, ..NicSpec::on(dmz) }).mac, mac);
-    assert!(!seed(&pool, "web").has_changes());
-    let (source, disks) = (CloneSource::Vm(vm), DiskCloning::Linked);
-    let commands = [
-        set_seed(&pool, vm, SeedChange::default()),
-        pool.set_vm(vm, |spec| spec.seed.as_mut().unwrap().network_changed = true),
-        VmCommand::RecordVmKeys { vm, keys: keys("new"), replace: true }.into(),
-        VmCommand::CloneVmWithSeed { source, name: "twin".into(), disks, seed: Box::default() }.into(),
-    ];
-    for command in commands {
-        assert_eq!(pool.reject(command), "LEVEL_TOO_LOW");
-    }
 }

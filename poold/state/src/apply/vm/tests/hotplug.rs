@@ -6,7 +6,6 @@ use crate::{
     command::{
         CreateNetwork, LastSequence, MemoryStep, MigrationCommand, NetworkCommand, VmCommand, VmMemoryMoved,
     },
-    features::Feature,
     fixture::Pool,
     reconcile::{DevicesDigest, HostAction, ObservedProcess, VolumesDigest, reconcile},
     spec::{NicSpec, PciBus},
@@ -20,7 +19,6 @@ use types::{
 /// Creates a running VM with a PCI bus and one disk.
 fn with_bus() -> (Pool, HostId, VmId) {
     let mut pool = Pool::new(3);
-    assert!(pool.state.has_feature(Feature::PciBus));
     let (host, disk) = (pool.hosts()[0], pool.volume("root"));
     let create = pool.create_vm_with("web", |spec| {
         spec.disks = vec![disk.into()];

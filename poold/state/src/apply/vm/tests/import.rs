@@ -30,10 +30,10 @@ fn a_pass_that_has_lost_its_session_keeps_the_disk_and_can_not_cut_over() {
         pool.reject(VmCommand::RecordImport { vm, disks: vec![old], import: Box::default() }.into()),
         "LOAN_ENDED"
     );
-    assert_eq!(pool.reject(VmCommand::StartVm { vm, host: None }.into()), "VM_IMPORTING");
+    assert_eq!(pool.reject(VmCommand::start(vm, None).into()), "VM_IMPORTING");
     assert!(pool.state.user_sources().all(|it| it != BackupSource::Vm(vm)));
 
     pool.accept(cut_over(new));
-    pool.accept(VmCommand::StartVm { vm, host: None }.into());
+    pool.accept(VmCommand::start(vm, None).into());
     assert_eq!(pool.reject(open(old)), "VM_NOT_IMPORTING");
 }

@@ -10,7 +10,7 @@ use crate::{
 use types::{ByteCount, Epoch, TaskId, VmId};
 
 fn stop(pool: &mut Pool, vm: VmId, mode: StopMode) -> TaskId {
-    let Outcome::Task(task) = pool.accept(Command::Vm(VmCommand::StopVm { vm, mode })) else {
+    let Outcome::Task(task) = pool.accept(Command::Vm(VmCommand::stop(vm, mode))) else {
         panic!("a stop answers with its task")
     };
     task
@@ -35,7 +35,7 @@ fn a_vm_goes_through_its_states() {
     pool.accept(Command::Vm(VmCommand::VmStopped { vm, epoch, reason: StopReason::Requested }));
     assert_eq!((pool.vm_state(vm), pool.task_state(end)), ("stopped", "done"));
     pool.accept(Command::Vm(VmCommand::DeleteVm { vm }));
-    assert_eq!(pool.reject(Command::Vm(VmCommand::StartVm { vm, host: None })), "VM_NOT_FOUND");
+    assert_eq!(pool.reject(Command::Vm(VmCommand::start(vm, None))), "VM_NOT_FOUND");
 }
 
 #[test]
@@ -54,9 +54,9 @@ fn commands_that_do_not_fit_the_state_of_a_vm_are_rejected() {
     let mut pool = Pool::new(2);
     let host = pool.hosts()[0];
     let vm = pool.stopped_vm("web", HaPolicy::Restart);
-    let start = Command::Vm(VmCommand::StartVm { vm, host: None });
+    let start = Command::Vm(VmCommand::start(vm, None));
     assert_eq!(pool.reject(Command::Vm(VmCommand::PauseVm { vm })), "VM_IS_STOPPED");
-    assert_eq!(pool.reject(Command::Vm(VmCommand::StopVm { vm, mode: StopMode::Clean })), "VM_IS_STOPPED");
+    assert_eq!(pool.reject(Command::Vm(VmCommand::stop(vm, StopMode::Clean))), "VM_IS_STOPPED");
     pool.start(vm, Some(host));
     assert_eq!(pool.reject(start.clone()), "VM_ALREADY_PLACED");
     assert_eq!(pool.reject(Command::Vm(VmCommand::DeleteVm { vm })), "VM_NOT_STOPPED");
@@ -85,7 +85,7 @@ fn a_vm_is_created_within_bounds() {
     let bare = pool.create_vm_with("web", |spec| (spec.kernel, spec.cmdline) = (None, String::new()));
     let Outcome::Vm(vm) = pool.accept(bare.clone()) else { panic!("it is created") };
     assert_eq!(pool.reject(bare), "NAME_TAKEN");
-    assert_eq!(pool.reject(Command::Vm(VmCommand::StartVm { vm, host: None })), "VM_WITHOUT_KERNEL");
+    assert_eq!(pool.reject(Command::Vm(VmCommand::start(vm, None))), "VM_WITHOUT_KERNEL");
 }
 
 #[test]
@@ -96,7 +96,7 @@ fn memory_of_a_host_is_never_promised_twice() {
         pool.running_vm(&format!("vm{number}"), hosts[0], HaPolicy::Restart);
     }
     let vm = pool.stopped_vm("fifth", HaPolicy::Restart);
-    let there = Command::Vm(VmCommand::StartVm { vm, host: Some(hosts[0]) });
+    let there = Command::Vm(VmCommand::start(vm, Some(hosts[0])));
     let rejection = pool.apply(there).expect_err("the host is full");
     assert_eq!(
         rejection,
@@ -109,10 +109,10 @@ fn memory_of_a_host_is_never_promised_twice() {
         pool.running_vm(&format!("vm{number}"), hosts[1], HaPolicy::Restart);
     }
     let vm = pool.stopped_vm("ninth", HaPolicy::Restart);
-    assert_eq!(pool.reject(Command::Vm(VmCommand::StartVm { vm, host: None })), "NO_HOST_FITS");
+    assert_eq!(pool.reject(Command::Vm(VmCommand::start(vm, None))), "NO_HOST_FITS");
     let lost = hosts[1];
     pool.accept(Command::Host(HostCommand::HostLost { host: lost }));
-    assert_eq!(pool.reject(Command::Vm(VmCommand::StartVm { vm, host: Some(lost) })), "HOST_NOT_UP");
+    assert_eq!(pool.reject(Command::Vm(VmCommand::start(vm, Some(lost)))), "HOST_NOT_UP");
 }
 
 #[test]
@@ -166,7 +166,7 @@ fn a_stop_at_a_lost_host_ends_at_once_unless_the_vm_may_still_run_there() {
     assert_eq!((pool.vm_state(leased), pool.task_state(task)), ("stopped", "done"));
     assert!(pool.disk(leased).epoch > epoch && pool.disk(leased).secret.is_none());
 
-    let clean = Command::Vm(VmCommand::StopVm { vm: unleased, mode: StopMode::Clean });
+    let clean = Command::Vm(VmCommand::stop(unleased, StopMode::Clean));
     assert_eq!(pool.reject(clean), "MAY_STILL_RUN");
     stop(&mut pool, unleased, StopMode::Force);
     assert_eq!(pool.vm_state(unleased), "stopped");

@@ -97,7 +97,7 @@ fn reboot(pool: &mut Pool, vm: VmId) {
 }
 
 #[test]
-fn invalid_settings_and_older_pools_are_refused() {
+fn invalid_settings_are_refused() {
     let mut pool = with_qemu(1);
     let changes: [fn(&mut PcSpec); 7] = [
         |pc| pc.machine_type = "q35,accel=tcg".into(),
@@ -112,11 +112,8 @@ fn invalid_settings_and_older_pools_are_refused() {
         assert_eq!(pool.reject(pool.create_vm_with("desk", |spec| change(pc(spec)))), "BAD_Q35_SETTING");
     }
     let create = pool.create_vm_with("desk", |spec| pc(spec).firmware_image = Some(pool.kernel));
-    assert_eq!(pool.reject(create.clone()), "FIRMWARE_MISSING");
+    assert_eq!(pool.reject(create), "FIRMWARE_MISSING");
     assert_eq!(Pool::new(1).reject(create_with_disk(&pool, "desk")), "FIRMWARE_MISSING");
-    for command in [create, report(FIRST_HOST, |_| {})] {
-        assert_eq!(Pool::at_level(1, 5).reject(command), "LEVEL_TOO_LOW");
-    }
 }
 
 #[test]

@@ -7,7 +7,6 @@ use crate::{
         ClusterCommand, CreateNetwork, HostCommand, MigrationCommand, NetworkCommand, RestartCause, SetVm,
         StopReason, VmCommand, VolumeCommand,
     },
-    features::OLDEST,
     fixture::{GIB, Pool},
     spec::{HaPolicy, NicSpec, Setting, TakesEffect, VmSpec},
     state::{Ipv6Mode, NetworkAddressing, NetworkLink, StopMode},
@@ -22,7 +21,7 @@ fn reboot(pool: &mut Pool, vm: VmId) {
 }
 
 fn stop(pool: &mut Pool, vm: VmId) {
-    pool.accept(Command::Vm(VmCommand::StopVm { vm, mode: StopMode::Clean }));
+    pool.accept(Command::Vm(VmCommand::stop(vm, StopMode::Clean)));
     let epoch = pool.epoch(vm);
     pool.accept(Command::Vm(VmCommand::VmStopped { vm, epoch, reason: StopReason::Requested }));
 }
@@ -148,7 +147,7 @@ fn without_ha_a_vm_is_recovered_no_more_and_with_it_only_once_it_has_a_lease() {
     pool.accept(Command::Host(HostCommand::HostLost { host: hosts[1] }));
     assert!(pool.plan().is_empty(), "neither may be started elsewhere");
     assert_eq!((pool.vm_state(leased), pool.vm_state(free)), ("failed", "failed"));
-    let stop_of = |vm| Command::Vm(VmCommand::StopVm { vm, mode: StopMode::Clean });
+    let stop_of = |vm| Command::Vm(VmCommand::stop(vm, StopMode::Clean));
     assert_eq!(pool.reject(stop_of(free)), "MAY_STILL_RUN");
     pool.accept(stop_of(leased));
     assert_eq!(pool.vm_state(leased), "stopped", "its machine has ended with its lease");
@@ -197,7 +196,7 @@ fn nothing_is_wanted_that_could_not_be_there_at_the_next_boot() {
     stop(&mut pool, vm);
     change(&mut pool, vm, |spec| (spec.memory, spec.cluster) = (ByteCount(7 * GIB), Some(cluster)));
     change(&mut pool, vm, bare);
-    assert_eq!(pool.reject(Command::Vm(VmCommand::StartVm { vm, host: None })), "VM_WITHOUT_KERNEL");
+    assert_eq!(pool.reject(Command::Vm(VmCommand::start(vm, None))), "VM_WITHOUT_KERNEL");
 }
 
 #[test]
@@ -261,15 +260,10 @@ fn interfaces_keep_their_addresses_and_nobody_gets_those_that_a_machine_has() {
 }
 
 #[test]
-fn settings_are_changed_only_where_every_host_understands_it() {
-    let mut pool = Pool::at_level(1, OLDEST);
-    let vm = pool.stopped_vm("web", HaPolicy::Restart);
-    assert_eq!(refuse(&mut pool, vm, |spec| spec.vcpus = 1), "LEVEL_TOO_LOW");
-    // Creating a VM with a setting from a later feature level is rejected too.
+fn a_new_vm_needs_a_valid_hostname() {
+    let mut pool = Pool::new(1);
     let named = |name: &str| pool.create_vm_with("named", |spec| spec.hostname = Some(name.to_owned()));
     let (good, bad) = (named("www"), named("no/slash"));
-    assert_eq!(pool.reject(good.clone()), "LEVEL_TOO_LOW");
-    let mut pool = Pool::new(1);
     assert_eq!(pool.reject(bad), "BAD_NAME");
     pool.accept(good);
 }

@@ -28,7 +28,7 @@ pub(super) fn running(pool: &mut Pool, vm: VmId) {
 }
 
 pub(crate) fn stop(pool: &mut Pool, vm: VmId) {
-    pool.accept(VmCommand::StopVm { vm, mode: StopMode::Clean }.into());
+    pool.accept(VmCommand::stop(vm, StopMode::Clean).into());
     let epoch = pool.epoch(vm);
     pool.accept(VmCommand::VmStopped { vm, epoch, reason: StopReason::Requested }.into());
 }
@@ -39,7 +39,7 @@ fn begin(pool: &mut Pool, command: VmCommand) -> (VmSnapshotId, TaskId) {
 }
 
 pub(super) fn take(pool: &mut Pool, vm: VmId, name: &str) -> (VmSnapshotId, TaskId) {
-    begin(pool, VmCommand::SnapshotVm { vm, name: name.into(), freeze: true })
+    begin(pool, VmCommand::snapshot(vm, name.into(), true))
 }
 
 /// Builds the report with which a VM process confirms that it has taken all disk snapshots of `snapshot`.
@@ -70,10 +70,7 @@ fn the_process_of_a_running_vm_takes_all_disks_together() {
     let (vm, disks) = two_disks(&mut pool);
     running(&mut pool, vm);
     let (id, task) = take(&mut pool, vm, "before");
-    assert_eq!(
-        pool.reject(VmCommand::SnapshotVm { vm, name: "before".into(), freeze: true }.into()),
-        "NAME_TAKEN"
-    );
+    assert_eq!(pool.reject(VmCommand::snapshot(vm, "before".into(), true).into()), "NAME_TAKEN");
     assert!(due(&pool).is_empty(), "not before each disk's is wanted");
     pool.plan();
     assert_eq!(due(&pool), [id]);
@@ -219,7 +216,7 @@ fn all_disks_go_back_together_and_the_present_state_stays_for_a_week() {
         works.to_vec(),
         parts.iter().map(|part| VolumeWork::Revert { snapshot: *part }).collect::<Vec<_>>()
     );
-    assert_eq!(pool.reject(VmCommand::StartVm { vm, host: None }.into()), "VOLUME_REWRITING");
+    assert_eq!(pool.reject(VmCommand::start(vm, None).into()), "VOLUME_REWRITING");
     settle(&mut pool);
     assert_eq!(pool.task_state(task), "done");
     running(&mut pool, vm);
@@ -380,7 +377,7 @@ fn disks_of_a_stopped_vm_stay_as_they_are_until_all_are_kept() {
 
     // No other snapshot or revert can start during a revert.
     let (_, task) = begin(&mut pool, revert(id, false));
-    let other = VmCommand::SnapshotVm { vm, name: "other".into(), freeze: true };
+    let other = VmCommand::snapshot(vm, "other".into(), true);
     assert_eq!(pool.reject(other.clone().into()), "VM_DISKS_BUSY");
     assert_eq!(pool.reject(revert(id, false).into()), "VM_DISKS_BUSY");
     settle(&mut pool);
@@ -409,7 +406,7 @@ fn a_vm_without_disks_has_nothing_to_keep() {
     let mut pool = Pool::new(3);
     let create = pool.create_vm("bare", Vec::new(), HaPolicy::Restart);
     let Outcome::Vm(vm) = pool.accept(create) else { panic!("a creation answers with its VM") };
-    let take = VmCommand::SnapshotVm { vm, name: "before".into(), freeze: true };
+    let take = VmCommand::snapshot(vm, "before".into(), true);
     let refused = pool.apply(take.into()).unwrap_err();
     assert_eq!(refused.reason_code(), "VM_WITHOUT_DISKS");
     assert!(refused.remedy().contains("poolctl vm set bare --add-disk"), "{}", refused.remedy());
@@ -456,7 +453,7 @@ fn a_vm_has_a_limit_of_its_own_and_says_so() {
     for number in 0..VM_SNAPSHOTS_MAX {
         take(&mut pool, vm, &format!("number-{number}"));
     }
-    let next = VmCommand::SnapshotVm { vm, name: "next".into(), freeze: true };
+    let next = VmCommand::snapshot(vm, "next".into(), true);
     let refused = pool.apply(next.into()).unwrap_err();
     assert_eq!(refused.reason_code(), "TOO_MANY_SNAPSHOTS");
     assert!(refused.to_string().contains("vm web") && refused.remedy().contains("poolctl vm snapshots web"));

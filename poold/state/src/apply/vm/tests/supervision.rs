@@ -55,7 +55,7 @@ fn the_end_of_a_vm_says_whether_something_is_wrong() {
         assert_eq!(pool.vm_state(vm), state, "{reason:?}");
         assert_eq!(pool.disk(vm).owner, None);
         if state == "failed" {
-            pool.accept(Command::Vm(VmCommand::StopVm { vm, mode: StopMode::Clean }));
+            pool.accept(Command::Vm(VmCommand::stop(vm, StopMode::Clean)));
             assert_eq!(pool.vm_state(vm), "stopped", "a stop takes the problem away");
         }
         pool.start(vm, None);
@@ -217,7 +217,7 @@ fn only_a_reboot_restarts_a_vm_without_ha() {
     assert_eq!(pool.reject(died), "NOT_HIGHLY_AVAILABLE");
     let reboot = restart(&pool, vm, RestartCause::GuestReboot);
     pool.accept(reboot);
-    pool.accept(Command::Vm(VmCommand::StopVm { vm, mode: StopMode::Clean }));
+    pool.accept(Command::Vm(VmCommand::stop(vm, StopMode::Clean)));
     let late = restart(&pool, vm, RestartCause::GuestReboot);
     assert_eq!(pool.reject(late), "VM_IS_STOPPING");
 }
@@ -239,7 +239,7 @@ fn a_reboot_ends_when_the_vm_runs_again_or_is_stopped() {
     pool.runs(vm);
     assert!(!pool.state.task(task).unwrap().is_running());
     pool.accept(reboot(StopMode::Clean));
-    pool.accept(Command::Vm(VmCommand::StopVm { vm, mode: StopMode::Clean }));
+    pool.accept(Command::Vm(VmCommand::stop(vm, StopMode::Clean)));
     assert_eq!(pool.vm(vm).reboot, None);
 }
 

@@ -240,7 +240,7 @@ fn disks_of_a_suspended_vm_stay_as_it_knows_them() {
     assert_eq!(pool.reject(VolumeCommand::RevertVolume { snapshot }.into()), "VM_SUSPENDED");
     // A suspended VM can be snapshotted too, but its file systems can't be frozen, so the snapshot lacks data that the
     // guest has not flushed.
-    let task = begin(&mut pool, VmCommand::SnapshotVm { vm, name: "tuesday".into(), freeze: true });
+    let task = begin(&mut pool, VmCommand::snapshot(vm, "tuesday".into(), true));
     settle(&mut pool);
     let guest = pool.state.vm_snapshot(VmSnapshotId(task.0)).expect("it is taken").guest.clone();
     assert_eq!(guest, GuestFiles::Running { why: "the VM is suspended".into() });
@@ -256,14 +256,14 @@ fn begin_snapshot(pool: &mut Pool, take: VolumeCommand) -> TaskId {
 fn memory_is_discarded_only_when_somebody_says_so() {
     let mut pool = Pool::new(3);
     let (vm, memory) = suspended(&mut pool);
-    assert_eq!(pool.reject(VmCommand::StopVm { vm, mode: StopMode::Clean }.into()), "VM_SUSPENDED");
+    assert_eq!(pool.reject(VmCommand::stop(vm, StopMode::Clean).into()), "VM_SUSPENDED");
     // Check that a failed resume leaves the VM suspended.
     wake(&mut pool, vm, None);
     let (epoch, problem) = (pool.epoch(vm), "a disk has changed".to_owned());
     pool.accept(VmCommand::VmFailed { vm, epoch, problem }.into());
     assert_eq!((pool.vm_state(vm), pool.host_of(vm)), ("suspended", None));
     assert_eq!(pool.vm(vm).problem.as_deref(), Some("a disk has changed"));
-    begin(&mut pool, VmCommand::StopVm { vm, mode: StopMode::Force });
+    begin(&mut pool, VmCommand::stop(vm, StopMode::Force));
     assert_eq!((pool.vm_state(vm), pool.state.volumes.contains(&memory)), ("stopped", false));
     assert_eq!(pool.reject(VmCommand::WakeVm { vm, host: None, discard: true }.into()), "VM_NOT_SUSPENDED");
     let mut pool = Pool::new(3);
@@ -291,7 +291,7 @@ fn a_snapshot_with_memory_brings_a_vm_back_to_the_moment_again_and_again() {
     assert_eq!((pool.task_state(task), stage(&pool, vm), pool.vm_state(vm)), ("done", None, "running"));
     assert_eq!(pool.reject(VolumeCommand::DeleteVolume { volume: memory }.into()), "VOLUME_HOLDS_MEMORY");
     for _ in 0..2 {
-        pool.accept(VmCommand::StopVm { vm, mode: StopMode::Force }.into());
+        pool.accept(VmCommand::stop(vm, StopMode::Force).into());
         let (epoch, reason) = (pool.epoch(vm), StopReason::Requested);
         pool.accept(VmCommand::VmStopped { vm, epoch, reason }.into());
         let generation = pool.state.generation_of(pool.vm(vm));

@@ -36,7 +36,6 @@ use super::lifecycle::check_size;
 use crate::{
     apply::{Applied, Change, check_length},
     command::{ReportInventory, ReportedReplica},
-    features::Feature,
     limits::{FACT_BYTES_MAX, REPLICAS_MAX},
     outcome::Outcome,
     rejection::{Field, ObjectKind, Rejection},
@@ -125,7 +124,7 @@ impl PoolState {
     /// any data left of it may be stale.
     pub(crate) fn begin_inventory(&mut self, doubts: &InventoryBaseline<'_>) {
         self.inventory = ReplicaInventory::default();
-        if !self.has_feature(Feature::FurthestCopies) || !Rule::FurthestCopiesCount.holds() {
+        if !Rule::FurthestCopiesCount.holds() {
             return;
         }
         let InventoryBaseline { lost, stale, chosen, before, named } = doubts;
@@ -211,7 +210,7 @@ impl PoolState {
     /// Explains what a volume's replica inventory is waiting for. Returns `None` if the volume is not in the inventory.
     pub(crate) fn inventory_wait_reason(&self, volume: &Volume) -> Option<String> {
         let copies = self.inventory.volumes.get(&volume.id)?;
-        let (replica, replicas) = self.wording(("copy", "copies"), ("replica", "replicas"));
+        let (replica, replicas) = ("replica", "replicas");
         let describe = |obstacle: InventoryObstacle| match obstacle {
             InventoryObstacle::Unreported(store) if is_listed_for(volume, store) => format!(
                 "host {} has not reported its {replica} since the pool was recovered, and may have newer data",
@@ -453,7 +452,7 @@ impl Change<'_> {
             Some(store) => store.is_given_up = true,
         }
         let host = self.state.store_name(id);
-        let (down, replica) = self.state.wording(("away", "copy"), ("down", "replica"));
+        let (down, replica) = ("down", "replica");
         let message = format!(
             "{down} for too long since the pool was recovered: only volumes that had a {replica} there wait for it"
         );
@@ -540,13 +539,8 @@ impl Change<'_> {
             let hosts: Vec<String> =
                 volume.isr.iter().map(|member| self.state.store_name(member.store)).collect();
             let (object, hosts) = (format!("volume {}", volume.name), hosts.join(", "));
-            let message = self.state.wording(
-                format!(
-                    "goes on with the newest data, which is on host {hosts}; other copies get it from there"
-                ),
-                format!(
-                    "continues with the newest data, on host {hosts}; the other replicas resync from there"
-                ),
+            let message = format!(
+                "continues with the newest data, on host {hosts}; the other replicas resync from there"
             );
             self.event(EventKind::VolumeIsr, object, message);
         }

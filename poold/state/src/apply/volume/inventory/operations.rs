@@ -11,7 +11,6 @@
 use super::Change;
 use crate::{
     entry::Seed,
-    features::Feature,
     limits::{UNCLAIMED_KEEP_MS, VM_REVERT_KEEP_MS},
     rejection::Rejection,
     safety::Rule,
@@ -21,11 +20,7 @@ use crate::{
         volume::inventory::{Differences, Evidence},
     },
 };
-use types::{StoreId, TaskId, VolumeId, limits::NAME_BYTES_MAX};
-
-/// Suffix added to a volume's name if, after a pool recovery, it may be incomplete but can't be moved to lost-found
-/// data.
-const UNVERIFIED: &str = "-unverified";
+use types::{StoreId, TaskId, VolumeId};
 
 /// The context in which a pool recovery reconciles the restored state with newer evidence.
 pub(super) struct RecoveryReconciler<'a> {
@@ -207,25 +202,9 @@ impl RecoveryReconciler<'_> {
     /// Quarantines a possibly incomplete volume, so that its data is not used unchecked. Returns a message that tells
     /// the operator where the data is kept.
     fn quarantine_volume(&mut self, id: VolumeId) -> Result<String, Rejection> {
-        let state = &*self.change.state;
-        let volume = state.volume(id)?;
-        // Check whether removing the volume from the pool state could destroy its data. Daemons of release 0.1 free
-        // every volume that the state doesn't list, and only the host that leads the recovery is known to run a newer
-        // release.
-        let survives = |store: &StoreId| self.evidence.survivors.contains(&state.host_of_store(*store));
-        let leads = |store: &StoreId| self.evidence.leader == Some(state.host_of_store(*store));
-        let may_be_freed = volume.replicas.iter().any(survives) && !volume.replicas.iter().any(leads);
-        if state.has_feature(Feature::KeptData) || !may_be_freed {
-            self.change.forget_volume(id);
-            return Ok(format!("its data stays as {id} in `poolctl volume lost-found list`"));
-        }
-        let stem = &volume.name[..volume.name.floor_char_boundary(NAME_BYTES_MAX - UNVERIFIED.len())];
-        let is_free = |name: &String| state.volumes.values().all(|other| other.name != *name);
-        let numbered = (0_u32..).map(|number| format!("found{}x{number}{UNVERIFIED}", id.0));
-        let name =
-            std::iter::once(format!("{stem}{UNVERIFIED}")).chain(numbered).find(is_free).unwrap_or_default();
-        self.change.volume_mut(id)?.name.clone_from(&name);
-        Ok(format!("its data stays as volume {name}"))
+        self.change.state.volume(id)?;
+        self.change.forget_volume(id);
+        Ok(format!("its data stays as {id} in `poolctl volume lost-found list`"))
     }
 
     /// Removes the host disks whose removal finished after the backup was taken. Keeps the other disk removals from

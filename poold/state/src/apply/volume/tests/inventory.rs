@@ -7,7 +7,6 @@ use crate::{
         ChosenCopy, HostCommand, RecoverVolume, RemoveMode, ReportInventory, ReportedReplica, UpdateHost,
         VolumeCommand,
     },
-    features::OLDEST,
     fixture::{GIB, HOST_MEMORY, Pool},
     recovery::{Recovery, recover},
     state::{CertificateFingerprint, CopyCondition, EpochStart, Position, ReplicaInventory},
@@ -448,13 +447,4 @@ fn a_store_in_the_place_of_the_one_with_a_copy_does_not_speak_for_it() {
     // Host h1 gets its original store back and reports the newest replica, which must become the only in-sync one.
     reports(&mut pool, hosts[0], vec![copy(id, 1, 170)]);
     assert_eq!((in_sync(&pool, id), why(&pool, id)), (vec![hosts[0]], String::new()));
-}
-
-#[test]
-fn hosts_below_the_level_go_on_with_what_the_state_says() {
-    let (mut pool, hosts, id) = pool_of(3, OLDEST);
-    recovered(&mut pool, &hosts);
-    assert_eq!(pool.state.inventory, ReplicaInventory::default());
-    hosts.iter().for_each(|host| serve(&mut pool, *host, life(*host, 0)));
-    assert_eq!((in_sync(&pool, id), why(&pool, id)), (hosts, String::new()));
 }

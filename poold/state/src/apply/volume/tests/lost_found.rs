@@ -7,7 +7,6 @@ use crate::{
         ChosenCopy, ChosenSnapshot, Govern, HostCommand, IsrChange, PoolChange, RecoverVolume, RestoreVolume,
         UnclaimedCommand, UpdateHost, VolumeCommand,
     },
-    features::OLDEST,
     fixture::{GIB, HOST_MEMORY, Pool},
     limits::UNCLAIMED_KEEP_MS,
     state::{CertificateFingerprint, EpochStart, Position, StoreSpace, VolumeWork},
@@ -275,14 +274,4 @@ fn full_disks_refuse_new_volumes_and_say_what_unclaimed_data_takes() {
     let told = pool.apply(create).unwrap_err();
     assert_eq!(told.reason_code(), "NO_HOST_HAS_SPACE");
     assert!(told.to_string().contains("claims takes 5 MiB"), "{told}");
-}
-
-#[test]
-fn below_its_level_nobody_chooses_or_reports() {
-    let mut pool = Pool::at_level(2, OLDEST);
-    let (id, host) = (pool.volume("data"), pool.hosts()[0]);
-    let choose = recover(&pool, copy(&pool, id, host), &[]);
-    for command in [choose, report(OLD, host)] {
-        assert_eq!(pool.reject(command), "LEVEL_TOO_LOW");
-    }
 }

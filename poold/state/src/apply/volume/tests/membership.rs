@@ -58,12 +58,8 @@ fn a_volume_has_no_more_replicas_than_there_are_hosts() {
     let host = pool.hosts()[1];
     pool.accept(Command::Host(HostCommand::HostLost { host }));
     assert_eq!(pool.reject(create("three", Some(3))), "NOT_ENOUGH_HOSTS");
-    // A host that is down still counts as available for a replica, so the volume is created degraded. Release 0.2
-    // rejects the creation.
+    // A host that is down still counts as available for a replica, so the volume is created degraded.
     pool.accept(create("two-again", Some(2)));
-    let mut old = Pool::at_level(2, 5);
-    old.accept(Command::Host(HostCommand::HostLost { host: old.hosts()[1] }));
-    assert_eq!(old.reject(create("two-again", Some(2))), "NOT_ENOUGH_HOSTS");
 }
 
 #[test]
@@ -197,7 +193,7 @@ fn a_recovery_does_not_wait_for_the_replica_of_the_lost_host() {
     pool.accept(Command::Vm(VmCommand::VmStopped { vm, epoch, reason: StopReason::Poweroff }));
     pool.accept(Command::Host(HostCommand::HostLost { host: hosts[1] }));
     pool.serve(hosts[0], 1);
-    let start = Command::Vm(VmCommand::StartVm { vm, host: Some(hosts[0]) });
+    let start = Command::Vm(VmCommand::start(vm, Some(hosts[0])));
     assert_eq!(pool.reject(start.clone()), "VOLUME_UNAVAILABLE");
     assert_eq!(
         in_sync(&pool, volume),
@@ -237,7 +233,7 @@ fn an_epoch_starts_at_one_sequence() {
     pool.accept(record(1, 1));
     assert_eq!(pool.reject(record(1, 2)), "START_ALREADY_RECORDED");
     assert_eq!(pool.disk(vm).epoch_history, [EpochStart { epoch: Epoch(1), start_seq: Some(Sequence(1)) }]);
-    pool.accept(Command::Vm(VmCommand::StopVm { vm, mode: StopMode::Force }));
+    pool.accept(Command::Vm(VmCommand::stop(vm, StopMode::Force)));
     let epoch = pool.epoch(vm);
     let reason = crate::command::StopReason::Requested;
     pool.accept(Command::Vm(VmCommand::VmStopped { vm, epoch, reason }));

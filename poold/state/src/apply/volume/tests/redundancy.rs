@@ -91,14 +91,3 @@ fn an_operator_who_confirms_a_low_number_is_not_warned_again() {
     pool.accept(set_replicas(data, 1));
     assert_eq!(redundancy::warning(&pool.state), None);
 }
-
-#[test]
-fn level_5_decides_as_it_was_released_and_warns_afterwards() {
-    let mut pool = Pool::at_level(3, 5);
-    let host = pool.hosts()[2];
-    pool.accept(HostCommand::DrainHost { host }.into());
-    let data = pool.volume("data");
-    assert_eq!(counts(&pool, data), (2, 2));
-    assert_eq!(pool.reject(VolumeCommand::RaiseReplicas.into()), "LEVEL_TOO_LOW");
-    assert!(redundancy::warning(&pool.state).is_some_and(|text| text.contains("volume set NAME --replicas")));
-}

@@ -115,9 +115,9 @@ fn volumes_are_scrubbed_by_themselves_and_no_disk_for_two_at_a_time() {
 }
 
 #[test]
-fn only_a_periodic_scrub_at_level_7_continues_an_unfinished_one() {
-    for (level, is_periodic, kept) in [(7, true, 1), (7, false, 0), (6, true, 0)] {
-        let mut pool = Pool::at_level(3, level);
+fn only_a_periodic_scrub_continues_an_unfinished_one() {
+    for (is_periodic, kept) in [(true, 1), (false, 0)] {
+        let mut pool = Pool::new(3);
         let volume = pool.volume("data");
         pool.now_ms += pool.state.settings.scrub_interval_ms;
         let task = scrub(&mut pool, volume, None);

@@ -150,7 +150,7 @@ fn a_volume_is_its_vms_or_its_clients() {
     let vm = pool.running_vm("web", host, HaPolicy::Restart);
     let disk = pool.disk(vm).id;
     assert_eq!(pool.reject(serve(disk, host)), "VM_RUNS_ON_VOLUME");
-    pool.accept(Command::Vm(VmCommand::StopVm { vm, mode: StopMode::Clean }));
+    pool.accept(Command::Vm(VmCommand::stop(vm, StopMode::Clean)));
     assert_eq!(pool.reject(serve(disk, host)), "VM_RUNS_ON_VOLUME");
     let stopped = Command::Vm(VmCommand::VmStopped {
         vm,
@@ -159,7 +159,7 @@ fn a_volume_is_its_vms_or_its_clients() {
     });
     pool.accept(stopped);
     begin(&mut pool, serve(disk, host));
-    assert_eq!(pool.reject(Command::Vm(VmCommand::StartVm { vm, host: None })), "VOLUME_SERVED");
+    assert_eq!(pool.reject(Command::Vm(VmCommand::start(vm, None))), "VOLUME_SERVED");
     begin(&mut pool, Command::Volume(VolumeCommand::StopServingVolume { volume: disk }));
     // Starting the VM raises the epoch, which fences the volume process that is still closing.
     let before = epoch(&pool, disk);

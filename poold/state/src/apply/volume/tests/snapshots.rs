@@ -3,7 +3,6 @@
 use crate::{
     Command, Outcome,
     command::{PoolCommand, VolumeCommand},
-    features,
     fixture::Pool,
     limits::VOLUME_DEPTH_MAX,
     planner::{LeaderView, plan},
@@ -143,31 +142,25 @@ fn work_that_nobody_can_do_ends_by_its_deadline_and_leaves_nothing() {
 /// release 0.1 search all layers beneath the clone.
 #[test]
 fn a_clone_at_any_depth_takes_as_many_snapshots_as_other_volumes() {
-    for level in [features::OLDEST, features::NEWEST] {
-        let mut pool = Pool::at_level(1, level);
-        let volume = pool.volume("data");
-        // Pretend that the volume is a clone whose chain of layers is one short of the maximum depth.
-        let depth = VOLUME_DEPTH_MAX as u32 - 1;
-        pool.state.volumes.get_mut(&volume).unwrap().depth = depth;
-        let (last, _) = take(&mut pool, volume, "last");
-        open(&mut pool, volume);
-        let report = done(&pool, volume);
-        pool.accept(report);
-        let next = |name: &str| Command::Volume(VolumeCommand::TakeSnapshot { volume, name: name.into() });
-        if level == features::OLDEST {
-            assert_eq!(pool.reject(next("next")), "TOO_MANY_SNAPSHOTS");
-            continue;
-        }
-        for count in 1..VOLUME_DEPTH_MAX {
-            pool.accept(next(&format!("next-{count}")));
-        }
-        assert_eq!(pool.reject(next("beyond")), "TOO_MANY_SNAPSHOTS");
-        let clone = Command::Volume(VolumeCommand::CloneVolume { snapshot: last, name: "copy".into() });
-        let copy = VolumeId(begin(&mut pool, clone).0);
-        assert_eq!(pool.state.volume(copy).unwrap().depth, depth + 1);
-        let of_copy = VolumeCommand::TakeSnapshot { volume: copy, name: "first".into() };
-        assert_eq!(pool.reject(Command::Volume(of_copy)), "VOLUME_REWRITING", "only until it is made");
+    let mut pool = Pool::new(1);
+    let volume = pool.volume("data");
+    // Pretend that the volume is a clone whose chain of layers is one short of the maximum depth.
+    let depth = VOLUME_DEPTH_MAX as u32 - 1;
+    pool.state.volumes.get_mut(&volume).unwrap().depth = depth;
+    let (last, _) = take(&mut pool, volume, "last");
+    open(&mut pool, volume);
+    let report = done(&pool, volume);
+    pool.accept(report);
+    let next = |name: &str| Command::Volume(VolumeCommand::TakeSnapshot { volume, name: name.into() });
+    for count in 1..VOLUME_DEPTH_MAX {
+        pool.accept(next(&format!("next-{count}")));
     }
+    assert_eq!(pool.reject(next("beyond")), "TOO_MANY_SNAPSHOTS");
+    let clone = Command::Volume(VolumeCommand::CloneVolume { snapshot: last, name: "copy".into() });
+    let copy = VolumeId(begin(&mut pool, clone).0);
+    assert_eq!(pool.state.volume(copy).unwrap().depth, depth + 1);
+    let of_copy = VolumeCommand::TakeSnapshot { volume: copy, name: "first".into() };
+    assert_eq!(pool.reject(Command::Volume(of_copy)), "VOLUME_REWRITING", "only until it is made");
 }
 
 #[test]

@@ -12,7 +12,6 @@ use crate::volumes::LastSequences;
 use bytes::{Bytes, BytesMut};
 use futures::future::BoxFuture;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
-use migrate::wire::WireVersion;
 use migrate::{PAGE_BYTES, PageBitmap, SourceVm as _, VmError};
 use proto::PageIndex;
 use proto::limits::STORED_STATE_BYTES;
@@ -83,7 +82,7 @@ impl Writer<'_> {
         let vm = self.vm.clone();
         // Save the VM's state before fetching the dirty pages for the last time, because saving may write to guest
         // memory.
-        let state = self.job.calls.make(move || vm.save_state(WireVersion::V5)).await?;
+        let state = self.job.calls.make(move || vm.save_state()).await?;
         self.copy(self.dirty().await?, Round::Later).await?;
         self.job.volume.write(pages * PAGE, Bytes::from(stored::write(&state, pages))).await?;
         self.job.volume.flush().await?;

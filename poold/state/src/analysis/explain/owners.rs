@@ -40,9 +40,6 @@ pub enum Stall {
     AwaitsOrigin,
     /// The replica being resynced could not keep up with the volume's live writes.
     TooSlow,
-    /// A block is damaged on every in-sync replica, and the pool's feature level does not allow a resync to continue
-    /// past it.
-    NeedsUpgrade,
     /// A resync step failed on the target replica, or a newer release reported a cause that this one doesn't know.
     Failed,
 }
@@ -59,9 +56,6 @@ impl Stall {
             Self::NoSource => "no in-sync replica can be read",
             Self::AwaitsOrigin => "it waits until the origin of this linked clone is on the same disk",
             Self::TooSlow => "its disk or network can't keep up with the writes",
-            Self::NeedsUpgrade => {
-                "a block is damaged on every in-sync replica, and copying the rest needs feature level 6"
-            }
             Self::Failed => "its block store fails to write",
         }
     }
@@ -76,9 +70,6 @@ impl Stall {
                 "check {disk} and its network, move the replica with `poolctl volume move`, or limit the writes"
             ),
             Self::Refused | Self::Failed => format!("check `poolctl disk list` and the log of host {host}"),
-            Self::NeedsUpgrade => {
-                "overwrite the block, or finish the upgrade: `poolctl upgrade status`".to_owned()
-            }
             Self::AwaitsOrigin => return None,
         })
     }
