@@ -64,7 +64,8 @@ export async function logsInAtAProvider(browser: Browser, admin: Page): Promise<
   const provider = spawn(process.execPath, [MOCK_PROVIDER]);
   onTestFinished(() => void provider.kill());
   const lines = createInterface(provider.stdout)[Symbol.asyncIterator]();
-  const issuer: string = (await lines.next()).value;
+  const { value: issuer } = await lines.next();
+  if (issuer === undefined) throw new Error("the provider has exited");
   await follow(admin, "Single sign-on");
   await click(admin, "Configure");
   const dialog = admin.getByRole("dialog");

@@ -116,11 +116,6 @@ test("a rule set is created, changed, attached and explained, and another delete
   await sees("ssh allows tcp/22");
 });
 
-test("an older pool names the feature level that it needs", async context => {
-  const { page, expect } = await at(context, "/firewall?pool=healthy");
-  await expect.poll(() => page.getByText("Create rule set").getAttribute("title")).toContain("feature level");
-});
-
 test("containers show disk usage, publish ports, and have audited commands", async context => {
   const { page, field, press, follow, sees } = await at(context, "/vms/ingress?pool=private");
   await sees("/ 35 %, /data 90 %");

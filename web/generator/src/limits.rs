@@ -68,10 +68,10 @@ pub fn typescript() -> String {
     text
 }
 
-fn row(Rule { key, feature, effect, range }: &Rule) -> String {
+fn row(Rule { key, effect, range }: &Rule) -> String {
     let bounds = match *range {
         Range::ANY => String::new(),
         Range { min, max } => format!(", min: {min}, max: {max}"),
     };
-    format!("  {}: {{ level: {}, effect: \"{effect:?}\"{bounds} }},\n", json!(key), feature.level())
+    format!("  {}: {{ effect: \"{effect:?}\"{bounds} }},\n", json!(key))
 }

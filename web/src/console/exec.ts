@@ -82,7 +82,7 @@ export class Shell {
   async follow(): Promise<number | undefined> {
     try {
       await this.#started;
-      for (let offset = 0n; ; ) {
+      for (let offset = 0n; ;) {
         const output = await retried(this.#sink, options =>
           client(ExecService).read({ ...this.#id, offset }, options),
         );

@@ -1,6 +1,5 @@
 import { createRouterTransport } from "@connectrpc/connect";
 import { use } from "../api/client.ts";
-import { VM_RULES } from "../api/gen/limits.ts";
 import { serveBackups } from "./backups.ts";
 import { serveClusters } from "./clusters.ts";
 import { addIngress, serveContainers } from "./containers.ts";
@@ -28,7 +27,6 @@ export async function install(): Promise<void> {
   fill(world, scene);
   if (scene === "private" || scene === "limited") {
     addIngress(world);
-    world.pool.featureLevel = VM_RULES.firewall.level;
   }
   use(
     createRouterTransport(router => {

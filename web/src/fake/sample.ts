@@ -1,5 +1,5 @@
 import { create, type MessageInitShape } from "@bufbuild/protobuf";
-import { HA_PRIORITY_DEFAULT, VM_RULES } from "../api/gen/limits.ts";
+import { HA_PRIORITY_DEFAULT } from "../api/gen/limits.ts";
 import { TaskProgressSchema } from "../api/gen/pool/v1/common_pb.ts";
 import { PcSpecSchema } from "../api/gen/pool/v1/pc_pb.ts";
 import type { HostSchema } from "../api/gen/pool/v1/pool_pb.ts";
@@ -41,7 +41,7 @@ function host(world: World, name: string, more: MessageInitShape<typeof HostSche
     storeCapacityBytes: 4000n * GIB,
     cluster: "default",
     version: "0.9.0",
-    featureLevel: 5,
+    featureLevel: 8,
     certificateEndsMs: BigInt(Date.now() + 60 * 24 * 60 * MINUTE),
     labels: { zone: "abc"[Number(name.slice(1)) % 3] ?? "a" },
     ...more,
@@ -131,7 +131,6 @@ function loseVolume(world: World): void {
 
 /** Makes `wiki` a q35 VM, and `kiosk` a VM that is being imported. */
 function addImports(world: World): void {
-  world.pool.featureLevel = VM_RULES["pc.cpu_model"].level;
   const pc = create(PcSpecSchema, {
     os: "linux",
     machineType: "pc-q35-7.2",

@@ -76,7 +76,7 @@ export class World {
     replicasDefault: REPLICAS_DEFAULT,
     balanceThresholdPercent: BALANCE_THRESHOLD_PERCENT,
     cpuOvercommit: CPU_OVERCOMMIT,
-    featureLevel: 5,
+    featureLevel: 8,
     cpuProfile: "host-common",
     caFingerprint: "5f3a1c99047e",
     caEndsMs: BigInt(Date.now() + 3000 * DAY_MS),

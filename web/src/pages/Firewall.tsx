@@ -20,7 +20,6 @@ import {
   type Firewall as RuleSet,
 } from "../api/gen/pool/v1/firewall_pb.ts";
 import { usePolledQuery } from "../api/useQuery.ts";
-import { useGuestNetworksReason } from "../live/features.ts";
 import { useLive, useTitle } from "../live/index.ts";
 import { TextField } from "../ui/Form.tsx";
 import { list } from "../ui/format.ts";
@@ -59,7 +58,6 @@ const FIELDS: readonly Field<RuleSet>[] = [
 
 export default function Firewall() {
   useTitle("Firewall");
-  const why = useGuestNetworksReason();
   const { value, fault, again } = usePolledQuery(signal => client(FirewallService).list({}, { signal }), []);
   const [isExplaining, setExplaining] = useState(false);
   return (
@@ -75,7 +73,7 @@ export default function Firewall() {
           <button type="button" className="btn" onClick={() => setExplaining(true)}>
             Explain a connection
           </button>
-          <DialogButton name="Create rule set" call="FirewallService/Create" needs="operator" why={why}>
+          <DialogButton name="Create rule set" call="FirewallService/Create" needs="operator">
             {close => <RuleSetDialog onChange={again} onClose={close} />}
           </DialogButton>
         </div>

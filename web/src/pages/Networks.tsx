@@ -16,7 +16,6 @@ import { client } from "../api/client.ts";
 import { NetworkService } from "../api/gen/pool/v1/network_pb.ts";
 import type { Network } from "../api/model.ts";
 import { usePolledQuery } from "../api/useQuery.ts";
-import { useGuestNetworksReason } from "../live/features.ts";
 import { useLive, useTitle } from "../live/index.ts";
 import { useUser } from "../live/session.ts";
 import { Choice, Fold, Select, TextField } from "../ui/Form.tsx";
@@ -167,7 +166,6 @@ const KINDS = [
 
 function Create({ networks, onClose }: { networks: readonly Network[]; onClose: () => void }) {
   const isLimited = Boolean(useUser()?.selector);
-  const levelReason = useGuestNetworksReason();
   const [draft, setDraft] = useState<NewNetwork>({
     ...PRIVATE_DEFAULTS,
     name: "lab",
@@ -184,7 +182,6 @@ function Create({ networks, onClose }: { networks: readonly Network[]; onClose: 
     ipv6: "lan",
   });
   const isPrivate = draft.kind === "private";
-  const why = isPrivate && levelReason;
   const fieldErrors = fieldErrorsOf(draft, draft);
   const field = (key: keyof NewNetwork) => ({
     value: draft[key],
@@ -197,7 +194,7 @@ function Create({ networks, onClose }: { networks: readonly Network[]; onClose: 
     <FormDialog
       title="Create network"
       verb="Create"
-      isReady={!why && Object.keys(fieldErrors).length === 0}
+      isReady={Object.keys(fieldErrors).length === 0}
       command={commandOf(draft)}
       submit={meta => create(draft, meta)}
       onClose={onClose}
@@ -209,9 +206,9 @@ function Create({ networks, onClose }: { networks: readonly Network[]; onClose: 
         value={draft.kind}
         onChange={change}
       />
-      {(why || draft.kind === "nat") && (
+      {draft.kind === "nat" && (
         <p>
-          <Glyph tone="warn" /> {why || NAT_LIMITS}
+          <Glyph tone="warn" /> {NAT_LIMITS}
         </p>
       )}
       {hasLink(draft.kind) && <LinkFields isVlan={draft.kind === "vlan"} field={field} />}

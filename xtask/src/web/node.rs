@@ -10,7 +10,7 @@ use std::path::Path;
 use std::process::Command;
 
 /// The oldest major version of Node that runs the build tools.
-const MAJOR_MIN: u32 = 20;
+const MAJOR_MIN: u32 = 26;
 
 /// Fails with installation advice if Node is missing or too old.
 pub fn require() -> Result<()> {

@@ -34,7 +34,7 @@ const requestOf = ({ file, excerpts }: Omit<Appliance, "summary">) => ({
 /** Has the host inspect the file's headers and descriptor. Throws if the file cannot be imported. */
 export async function open(file: File): Promise<Appliance> {
   const excerpts: Appliance["excerpts"] = [];
-  for (let sent = 0; ; ) {
+  for (let sent = 0; ;) {
     const { needs, summary } = await client(UploadService).readAppliance(requestOf({ file, excerpts }));
     if (summary) return { file, summary, excerpts };
     sent += needs?.length ?? 0;

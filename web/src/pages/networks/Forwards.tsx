@@ -12,7 +12,6 @@ import {
 } from "../../actions/network/forward.ts";
 import { useValues } from "../../actions/useDraft.ts";
 import type { Network } from "../../api/model.ts";
-import { useGuestNetworksReason } from "../../live/features.ts";
 import { optionsOf, Select, TextField } from "../../ui/Form.tsx";
 import { Records } from "../../ui/Records.tsx";
 import { Text } from "../../ui/Text.tsx";
@@ -27,12 +26,11 @@ interface Properties {
 
 export function Forwards({ network, onChange }: Properties) {
   const why =
-    useGuestNetworksReason() ||
-    (network.exit === "none"
+    network.exit === "none"
       ? "The network has no exit"
       : network.vms.length === 0
         ? "The network has no VM"
-        : "");
+        : "";
   return (
     <div style={{ marginTop: 12 }}>
       <Records

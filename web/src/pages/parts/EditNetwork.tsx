@@ -9,7 +9,6 @@ import {
 } from "../../actions/network/network.ts";
 import { useDraft } from "../../actions/useDraft.ts";
 import type { Network } from "../../api/model.ts";
-import { useGuestNetworksReason } from "../../live/features.ts";
 import { Select, TextField } from "../../ui/Form.tsx";
 import { PrivateFields } from "../networks/PrivateFields.tsx";
 import { LinkFields, RangeFields } from "./NetworkFields.tsx";
@@ -39,7 +38,6 @@ export function EditNetwork({ network, networks, onClose }: Properties) {
   const { changes, isReady, field } = useDraft(draftOf(network), fieldErrorsOf);
   const kind = field("kind");
   const isPrivate = kind.value === "private";
-  const fromNat = useGuestNetworksReason() ? [NAT] : [NAT, PRIVATE];
   return (
     <FormDialog
       title={`Edit ${network.name}`}
@@ -55,7 +53,7 @@ export function EditNetwork({ network, networks, onClose }: Properties) {
       </p>
       <TextField label="Name" autoFocus {...field("name")} />
       {network.kind !== "private" && (
-        <Select label="Type" options={network.kind === "nat" ? [...KINDS, ...fromNat] : KINDS} {...kind} />
+        <Select label="Type" options={network.kind === "nat" ? [...KINDS, NAT, PRIVATE] : KINDS} {...kind} />
       )}
       {isPrivate && <PrivateFields networks={networks} field={field} />}
       {hasLink(kind.value) && <LinkFields isVlan={kind.value === "vlan"} field={field} />}

@@ -15,7 +15,6 @@ import { client } from "../../api/client.ts";
 import { NetworkService, type Nic } from "../../api/gen/pool/v1/network_pb.ts";
 import type { Vm } from "../../api/model.ts";
 import { useQuery } from "../../api/useQuery.ts";
-import { useGuestNetworksReason } from "../../live/features.ts";
 import { useUser } from "../../live/session.ts";
 import { Check, Select, TextField } from "../../ui/Form.tsx";
 import { words } from "../../ui/format.ts";
@@ -50,7 +49,6 @@ export function EditNic({ vm, nic, onChange, onClose }: DialogProperties & { nic
   const { draft, changes, isReady, field } = useDraft(draftOf(base), fieldErrorsOf);
   const networks = useQuery(signal => client(NetworkService).list({}, { signal }), []);
   const names = networks.value?.networks.map(each => each.name) ?? [];
-  const hasOptions = !useGuestNetworksReason();
   return (
     <FormDialog
       title={`Edit the NIC of ${vm.name} on ${nic.network}`}
@@ -78,7 +76,7 @@ export function EditNic({ vm, nic, onChange, onClose }: DialogProperties & { nic
           {changes.net && " Its IP addresses, aliases, forwards, VLANs and guard exemptions are reset."}
         </p>
       )}
-      {hasOptions && <Options vm={vm} nic={base} draft={draft} field={field} />}
+      <Options vm={vm} nic={base} draft={draft} field={field} />
     </FormDialog>
   );
 }

@@ -11,7 +11,6 @@ import type { Nic, NicFilterStats } from "../../api/gen/pool/v1/network_pb.ts";
 import { VmService } from "../../api/gen/pool/v1/pool_pb.ts";
 import type { Vm } from "../../api/model.ts";
 import { usePolledQuery, useQuery } from "../../api/useQuery.ts";
-import { useGuestNetworksReason } from "../../live/features.ts";
 import { count } from "../../ui/format.ts";
 import { NamePicker } from "../../ui/NamePicker.tsx";
 import { Loading } from "../../ui/Notice.tsx";
@@ -27,7 +26,6 @@ export default function Network({ vm: { name, state } }: { vm: Vm }) {
     fault,
     again,
   } = usePolledQuery(signal => client(VmService).show({ ref: name }, { signal }), [name, state]);
-  const why = useGuestNetworksReason();
   if (!vm) return fault ? <FaultText fault={fault} /> : <Loading />;
   const nics = vm.spec?.nics ?? vm.nics;
   const ruleSets = vm.ruleSets.map(each =>
@@ -39,7 +37,7 @@ export default function Network({ vm: { name, state } }: { vm: Vm }) {
       <section>
         <div className="row title">
           <h2>Firewall</h2>
-          <DialogButton name="Select rule sets" call="VmService/Set" needs="operator" why={why}>
+          <DialogButton name="Select rule sets" call="VmService/Set" needs="operator">
             {close => <Attach vm={vm} onChange={again} onClose={close} />}
           </DialogButton>
         </div>

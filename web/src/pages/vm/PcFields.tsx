@@ -1,6 +1,4 @@
 import type { PcDraft } from "../../actions/vm/pcSettings.ts";
-import { VM_RULES } from "../../api/gen/limits.ts";
-import { useLevelReason } from "../../live/features.ts";
 import { Select, TextField } from "../../ui/Form.tsx";
 
 interface Field {
@@ -44,7 +42,6 @@ const CHOICES: readonly [keyof PcDraft, string, Record<string, string>][] = [
 
 /** The fields of a q35 VM's hardware. `first` has the initial values, which remain selectable. */
 export function PcFields({ field, first }: { field: (key: keyof PcDraft) => Field; first: PcDraft }) {
-  const isBehind = useLevelReason(VM_RULES["pc.cpu_model"].level);
   const choice = (key: keyof PcDraft, labels: Record<string, string>) => ({
     ...field(key),
     options: Object.entries({ [first[key]]: first[key] || "Default", ...labels }).map(([value, label]) => ({
@@ -64,26 +61,23 @@ export function PcFields({ field, first }: { field: (key: keyof PcDraft) => Fiel
         {...field("timezone")}
       />
       <TextField label="System UUID" hint="Software licences may depend on it." {...field("uuid")} />
-      {!isBehind && (
-        <>
-          <TextField
-            label="Serial number"
-            hint="In SMBIOS. “uuid” selects the system UUID."
-            {...field("serialNumber")}
-          />
-          <Select label="CPU model" {...choice("cpuModel", { host: "host", qemu64: "qemu64" })} />
-          <Select
-            label="Update Secure Boot keys"
-            hint="Each boot adds the firmware image's new certificates. Suspend BitLocker first."
-            {...choice("updateKeys", ON_OFF)}
-          />
-          <TextField
-            label="NIC names"
-            hint="The interface names in a Linux guest, in order, such as ens18,enp1s0."
-            {...field("nicNames")}
-          />
-        </>
-      )}
+
+      <TextField
+        label="Serial number"
+        hint="In SMBIOS. “uuid” selects the system UUID."
+        {...field("serialNumber")}
+      />
+      <Select label="CPU model" {...choice("cpuModel", { host: "host", qemu64: "qemu64" })} />
+      <Select
+        label="Update Secure Boot keys"
+        hint="Each boot adds the firmware image's new certificates. Suspend BitLocker first."
+        {...choice("updateKeys", ON_OFF)}
+      />
+      <TextField
+        label="NIC names"
+        hint="The interface names in a Linux guest, in order, such as ens18,enp1s0."
+        {...field("nicNames")}
+      />
     </>
   );
 }

@@ -21,16 +21,12 @@ import { VmService } from "../../api/gen/pool/v1/pool_pb.ts";
 import type { Vm, VmSnapshot } from "../../api/model.ts";
 import { useQuery } from "../../api/useQuery.ts";
 import { volumePath } from "../../display.ts";
-import { useLevelReason } from "../../live/features.ts";
 import { useLive } from "../../live/index.ts";
 import { Check, TextField } from "../../ui/Form.tsx";
 import { moment } from "../../ui/format.ts";
 import { Loading } from "../../ui/Notice.tsx";
 import { Text } from "../../ui/Text.tsx";
 import { Export } from "./Export.tsx";
-
-/** The feature level from which snapshots have descriptions. */
-const DESCRIPTION_LEVEL = 7;
 
 /** Lists a VM's snapshots, newest first. Snapshots of a single disk are on the volume's page. */
 export default function Snapshots({ vm }: { vm: Vm }) {
@@ -194,7 +190,6 @@ function TakeSnapshot({ vm, onClose }: { vm: Vm; onClose: () => void }) {
   const [name, setName] = useState(nameNow);
   const [hasMemory, setMemory] = useState(false);
   const [description, setDescription] = useState("");
-  const hasDescriptions = !useLevelReason(DESCRIPTION_LEVEL);
   const isRunning = vm.state === "running";
   const snapshot = { name, description, memory: hasMemory && isRunning };
   return (
@@ -208,9 +203,7 @@ function TakeSnapshot({ vm, onClose }: { vm: Vm; onClose: () => void }) {
     >
       <p>The snapshot captures all disks at the same instant. The VM keeps running.</p>
       <TextField label="Name" value={name} onChange={setName} required autoFocus />
-      {hasDescriptions && (
-        <TextField label="Description" hint="Optional." value={description} onChange={setDescription} />
-      )}
+      <TextField label="Description" hint="Optional." value={description} onChange={setDescription} />
       {isRunning && (
         <Check
           label="Include memory, so that the VM can resume instead of booting. The VM pauses briefly."
