@@ -4,15 +4,12 @@
 use super::{Form, pack, safety};
 use crate::build::{self, Profile};
 use crate::install::install;
-use ::tests::binaries::{build_probe, workspace_dir};
+use ::tests::binaries::{build_probe, forget_this_package, workspace_dir};
 use ::tests::containers::Image;
+use ::tests::examples;
 use anyhow::{Context, Result};
 use std::path::Path;
 use std::process::Command;
-
-/// Lintian tags to ignore for test packages, which are uncompressed because compression would take longer than the
-/// test.
-const TAGS_OF_TESTS: &str = "uses-no-compression-for-data-tarball,uses-no-compression-for-control-tarball";
 
 /// Packages the built programs and installs them in a disposable copy of this system.
 pub fn in_short(programs: &Path) -> Result<()> {
@@ -25,22 +22,36 @@ pub fn in_short(programs: &Path) -> Result<()> {
     build::run(script("in-short")?.args(packages))
 }
 
-/// Runs lintian, then tests in a clean Debian with systemd: installing the packages, upgrading from 0.1, and installing
-/// the tarball.
-pub fn at_length(programs: &Path) -> Result<()> {
+/// Builds the packages, the tarball and the programs with the commands of the manual, runs lintian, and tests all three in a
+/// clean Debian with systemd.
+pub fn at_length() -> Result<()> {
     install(&["mmdebstrap systemd-nspawn lintian zstd ip umoci skopeo"])?;
-    let packages = pack(Form::Debian, Profile::Dev, programs)?;
+    let packages = run_documented("cargo xtask package ")?;
     // Fail on any lintian warning, since it would also be reported when the package is uploaded.
     let mut lintian = Command::new("lintian");
-    lintian.args(["--allow-root", "--fail-on", "error,warning", "--suppress-tags", TAGS_OF_TESTS]);
+    lintian.args(["--allow-root", "--fail-on", "error,warning"]);
     build::run(lintian.args(&packages))?;
-    let tarball = pack(Form::Tarball, Profile::Dev, programs)?;
+    let tarball = run_documented("cargo xtask package --tar")?;
+    run_documented("cargo build ")?;
     let image = Image::Busybox.docker_archive()?;
     let mut trial = script("in-debian")?;
-    trial.arg(build_probe()?).args(packages).args(tarball).arg(image);
+    trial
+        .arg(build_probe()?)
+        .args(packages)
+        .args(tarball)
+        .arg(image)
+        .env("BUILT", Profile::Release.directory());
     ["bookworm", "trixie"]
         .into_iter()
         .try_for_each(|suite| build::run(trial.env("SUITE", suite)).context(suite))
+}
+
+/// Runs the command of the installation guide that starts with `start`, and returns the paths of the files that it prints.
+fn run_documented(start: &str) -> Result<Vec<String>> {
+    let mut shell = Command::new("sh");
+    forget_this_package(shell.args(["-c", &examples::command("docs/install.md", start)?]));
+    let printed = super::output(shell.current_dir(workspace_dir()).env_remove("RUSTC_WORKSPACE_WRAPPER"))?;
+    Ok(printed.lines().filter(|line| Path::new(line).is_file()).map(str::to_owned).collect())
 }
 
 fn script(name: &str) -> Result<Command> {
