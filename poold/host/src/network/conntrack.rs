@@ -84,5 +84,5 @@ fn udp_tuple(entry: &[u8], direction: u16) -> Option<Tuple> {
 /// Returns the value of a nested attribute.
 fn value<const N: usize>(attributes: &[u8], path: &[u16]) -> Option<[u8; N]> {
     let Some((kind, inner)) = path.split_first() else { return attributes.try_into().ok() };
-    value(NlasIterator::new(attributes).ok()?.find(|it| it.kind() == *kind)?.value(), inner)
+    value(NlasIterator::new(attributes).ok()?.find(|it| it.kind_bare() == *kind)?.value(), inner)
 }
