@@ -188,9 +188,13 @@ async fn redeem(
     let preflight = client.preflight_join(request.clone()).await.map_err(refused)?.into_inner();
     let (mut problems, token_refused) = (preflight.problems, preflight.token_refused);
     if problems.is_empty() {
-        // A pool that would admit a host of an older level is itself below the oldest level of this version.
-        let older = JoinRequest { feature_level: features::OLDEST - 1, answers: false, ..request.clone() };
-        if client.preflight_join(older).await.map_err(refused)?.into_inner().problems.is_empty() {
+        let mut admits = async |feature_level| -> Result<bool, JoinError> {
+            let probe = JoinRequest { feature_level, answers: false, ..request.clone() };
+            Ok(client.preflight_join(probe).await.map_err(refused)?.into_inner().problems.is_empty())
+        };
+        // A pool that would admit a host of an older level is itself below the oldest level of this version. The
+        // exception is a repeated join, which is admitted at any level.
+        if admits(features::OLDEST - 1).await? && !admits(0).await? {
             problems.push(format!(
                 "the pool is below feature level {}: upgrade its hosts first",
                 features::OLDEST
