@@ -442,10 +442,7 @@ mod tests {
             )
         };
         let old = view(nat.clone());
-        assert!(
-            !old.isolated && old.warnings[0].contains("`poolctl net set lan --open none` once"),
-            "{old:?}"
-        );
+        assert!(!old.isolated && old.warnings[0].contains("`poolctl net set lan --open none`"), "{old:?}");
         let open = vec!["192.0.2.1".to_owned()];
         let new = view(CreateNetworkRequest { open: open.clone(), ..nat.clone() });
         assert_eq!((new.isolated, &new.open, new.warnings.len()), (true, &open, 0));

@@ -222,12 +222,13 @@ fn a_command_that_came_later_is_never_written_by_position() {
     let known: BTreeSet<&str> = written(LEVEL_4, "entry").map(|(name, ..)| name).collect();
     let mut seen = BTreeSet::new();
     for mut command in all_commands() {
-        // The samples have scopes, which the positional form must refuse rather than drop.
+        // The samples have scopes and options, which the positional form must refuse rather than drop.
         let sample = command.clone();
         match &mut command {
             Command::User(UserCommand::CreateUser { scope, .. })
             | Command::Govern(Govern::CreateAccessToken { scope, .. }) => scope.clear(),
             Command::User(UserCommand::SetUserRole { scope, .. }) => *scope = None,
+            Command::Vm(VmCommand::StopVm { within_s, .. }) => *within_s = None,
             _ => {}
         }
         if sample != command {

@@ -231,7 +231,7 @@ fn shared() -> Shapes {
 /// Returns all traced types of the serialised pool state.
 pub fn of_states() -> Shapes {
     let mut shapes = shared();
-    add!(shapes, crate::state::Exit, PoolState);
+    add!(shapes, crate::state::Exit, crate::state::EventCause, PoolState);
     shapes
 }
 

@@ -106,8 +106,11 @@ fn logs_of_level_6_give_the_same_state_apart_from_wording() {
 
 #[test]
 fn logs_of_level_7_give_the_same_state_byte_for_byte_and_reach_no_old_rule() {
-    let entries = replay(include_bytes!("../form/promised/level-7.log"), |_, entry, _| {
-        assert_eq!(ASKED.take(), [], "{:?}", entry.command);
+    let entries = replay(include_bytes!("../form/promised/level-7.log"), |before, entry, _| {
+        // A pool has no level before its first entry.
+        if before.settings.is_initialised() {
+            assert_eq!(ASKED.take(), [], "{:?}", entry.command);
+        }
     });
     assert!(entries > 2_000);
 }

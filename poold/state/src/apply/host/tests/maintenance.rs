@@ -243,7 +243,7 @@ fn a_dead_host_gives_its_vms_without_ha_free_only_when_somebody_vouches_for_it()
     let vm = pool.running_vm("pet", hosts[0], HaPolicy::None);
     assert_eq!(pool.reject(Command::Host(HostCommand::ConfirmDead { host: hosts[0] })), "HOST_NOT_LOST");
     pool.accept(Command::Host(HostCommand::HostLost { host: hosts[0] }));
-    assert_eq!(pool.reject(Command::Vm(VmCommand::start(vm, Some(hosts[1])))), "VM_ALREADY_PLACED");
+    assert_eq!(pool.reject(Command::Vm(VmCommand::start(vm, Some(hosts[1])))), "MAY_STILL_RUN");
     let (epoch, disk) = (pool.epoch(vm), pool.disk(vm).epoch);
     pool.accept(Command::Host(HostCommand::ConfirmDead { host: hosts[0] }));
     assert!(pool.epoch(vm) > epoch && pool.disk(vm).epoch > disk, "the old copy is fenced");
