@@ -63,7 +63,7 @@ fn maintenance_stops_at_a_failure_and_resumes_and_a_power_on_starts_what_ran() -
         pool.poolctl(&["pool", "shutdown", "--run", "echo off $HOST_IP"])?
             .ok()?
             .stderr
-            .contains("off 10.99.0.4")
+            .contains("off 10.99.0.3")
     );
     fails_with(&pool, "vm start web", "POOL_SHUT_DOWN")?;
     pool.hosts().iter().try_for_each(Host::kill9_host)?;
