@@ -114,7 +114,7 @@ test("an admin changes settings of the pool, and downloads a backup of its state
   await page.getByRole("list", { name: "Host versions" }).getByText("0.9.0").first().waitFor();
   await page.getByText("Details", { exact: true }).click();
   await page.getByText("The pool is at feature level 8.").waitFor();
-  await page.getByText("supports level 5").first().waitFor();
+  await page.getByText("supports level 8").first().waitFor();
   await page.getByRole("button", { name: "Edit settings" }).click();
   await dialog.getByLabel("Scrub interval").fill("36 hours");
   const keep = dialog.getByLabel("Lost-found retention");
