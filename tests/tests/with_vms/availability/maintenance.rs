@@ -20,6 +20,8 @@ fn maintain<'a>(pool: &'a Pool, failing: &str) -> Result<(Output, Vec<&'a str>)>
                 pool.hosts().iter().filter(|it| fs::remove_file(request.with_extension(it.name())).is_ok())
             {
                 assert_eq!(pool.run(&format!("host show {}", host.name()))?["state"], "maintenance");
+                // `host maintain` compares boot times in whole seconds, and a test host boots faster than that.
+                std::thread::sleep(std::time::Duration::from_secs(2));
                 host.kill9_host()?;
                 host.boot(&poold)?;
                 rebooted.push(host.name());
