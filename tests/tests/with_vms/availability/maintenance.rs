@@ -16,12 +16,8 @@ fn maintain<'a>(pool: &'a Pool, failing: &str) -> Result<(Output, Vec<&'a str>)>
         let (run, mut rebooted) =
             (scope.spawn(|| pool.poolctl(&["host", "maintain", "--run", &command])), Vec::new());
         wait_for(2 * PATIENCE, "the maintenance ends", || {
-            for host in
-                pool.hosts().iter().filter(|it| fs::remove_file(request.with_extension(it.name())).is_ok())
-            {
+            for host in pool.hosts().iter().filter(|it| take_request(&request.with_extension(it.name()))) {
                 assert_eq!(pool.run(&format!("host show {}", host.name()))?["state"], "maintenance");
-                // `host maintain` compares boot times in whole seconds, and a test host boots faster than that.
-                std::thread::sleep(std::time::Duration::from_secs(2));
                 host.kill9_host()?;
                 host.boot(&poold)?;
                 rebooted.push(host.name());
@@ -34,6 +30,13 @@ fn maintain<'a>(pool: &'a Pool, failing: &str) -> Result<(Output, Vec<&'a str>)>
         })?;
         Ok((run.join().unwrap()?, rebooted))
     })
+}
+
+/// Removes a request for a reboot once it is a second old, and returns whether it did. A test host boots with an uptime of up
+/// to a second, so an earlier reboot would seem to precede the command that asked for it.
+fn take_request(file: &std::path::Path) -> bool {
+    let age = fs::metadata(file).ok().and_then(|it| it.modified().ok()?.elapsed().ok());
+    age.is_some_and(|age| age.as_secs() >= 1) && fs::remove_file(file).is_ok()
 }
 
 /// Checks that the guest is back on its host, and has not rebooted.
