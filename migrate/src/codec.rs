@@ -231,33 +231,29 @@ mod tests {
         simulate(choice, link_bytes_per_s, costs).0
     }
 
-    fn newest() -> CodecChoice {
-        CodecChoice::default()
-    }
-
     #[test]
     fn the_slower_the_link_the_stronger_the_compression() {
-        assert_eq!(send(&mut newest(), 25.0 * GBIT, FILES), [1000, 0, 0]);
-        assert!(send(&mut newest(), 2.5 * GBIT, FILES)[1] > 980);
-        assert!(send(&mut newest(), GBIT, FILES)[2] > 980);
+        assert_eq!(send(&mut CodecChoice::default(), 25.0 * GBIT, FILES), [1000, 0, 0]);
+        assert!(send(&mut CodecChoice::default(), 2.5 * GBIT, FILES)[1] > 980);
+        assert!(send(&mut CodecChoice::default(), GBIT, FILES)[2] > 980);
     }
 
     #[test]
     fn incompressible_pages_are_rarely_tried_on_a_fast_link() {
-        let [_, tried, zstd] = send(&mut newest(), 10.0 * GBIT, RANDOM);
+        let [_, tried, zstd] = send(&mut CodecChoice::default(), 10.0 * GBIT, RANDOM);
         assert!((6..=12).contains(&tried) && zstd == 0, "{tried} of 1000 batches");
     }
 
     #[test]
     fn incompressible_pages_do_not_turn_compression_off_on_a_slow_link() {
-        let mut choice = newest();
+        let mut choice = CodecChoice::default();
         send(&mut choice, GBIT, RANDOM);
         assert_eq!(send(&mut choice, GBIT, FILES), [0, 0, 1000]);
     }
 
     #[test]
     fn compression_that_is_slower_than_the_link_is_given_up_and_tried_again_later() {
-        let [raw, lz4, _] = send(&mut newest(), 10.0 * GBIT, FILES);
+        let [raw, lz4, _] = send(&mut CodecChoice::default(), 10.0 * GBIT, FILES);
         assert!(raw > 950 && lz4 > WINDOW_BATCHES, "{raw} raw, {lz4} lz4");
     }
 
@@ -265,7 +261,7 @@ mod tests {
     fn zstd_takes_only_the_time_that_a_full_link_leaves() {
         for (lz4_rate, zstd_rate) in [(700e6, 100e6), (700e6, 200e6), (300e6, 150e6)] {
             let costs = [FILES[0], (lz4_rate, 0.65), (zstd_rate, 0.5)];
-            let ([_, _, zstd], utilisation) = simulate(&mut newest(), GBIT, costs);
+            let ([_, _, zstd], utilisation) = simulate(&mut CodecChoice::default(), GBIT, costs);
             assert!(zstd > 300 && utilisation > 0.98, "{costs:?}: {zstd} zstd, utilisation {utilisation}");
         }
     }

@@ -145,7 +145,7 @@ pub trait SourceVm: Send + Sync + 'static {
     /// because saving may write to guest memory.
     ///
     /// # Errors
-    /// Part of the state could not be read, or `version` can't represent it.
+    /// Part of the state could not be read.
     fn save_state(&self) -> Result<Vec<u8>, VmError>;
 
     /// Undoes `pause_and_drain`.

@@ -14,7 +14,7 @@ pub enum Feature {
     CombinedVmOptions,
     /// The start of a VM whose host is down is rejected with that cause.
     ExplainedStarts,
-    /// The events that the pool reads again have a typed cause.
+    /// Events that alerts and the recovery hold look up in the event log have a typed cause.
     EventCauses,
 }
 

@@ -214,7 +214,7 @@ pub enum SourceCommand {
     LimitStream(StreamLimits),
     /// Stop the vCPUs and drain the devices.
     Pause(PauseMode),
-    /// Save the vCPU and device state in the format of this wire version.
+    /// Save the vCPU and device state.
     SaveState,
     /// Send the saved VM state to the target.
     SendState,

@@ -107,8 +107,7 @@ pub fn below_default(state: &PoolState) -> Option<String> {
 /// Returns the warning about volumes with too few replicas ([`below_default`]), with its remedy.
 #[must_use]
 pub fn warning(state: &PoolState) -> Option<String> {
-    let remedy = "run `poolctl volume raise-replicas`";
-    below_default(state).map(|problem| format!("{problem}; {remedy}"))
+    below_default(state).map(|problem| format!("{problem}; run `poolctl volume raise-replicas`"))
 }
 
 /// Explains why a new volume can't get the default number of replicas now, if it can't.
@@ -120,9 +119,10 @@ pub fn shortage(state: &PoolState) -> Option<String> {
     if absent.is_empty() || available >= wanted as usize {
         return None;
     }
-    let outlook = "the pool adds the others afterwards";
     let hosts = unavailable(&absent);
-    Some(format!("new volumes have only {available} of {wanted} replicas while {hosts}; {outlook}"))
+    Some(format!(
+        "new volumes have only {available} of {wanted} replicas while {hosts}; the pool adds the others afterwards"
+    ))
 }
 
 /// Names the absent hosts that could take a volume's missing replicas, as a clause: `host h2 is unavailable`.

@@ -237,7 +237,12 @@ mod tests {
     #[test]
     fn a_vm_gets_q35_only_if_a_setting_needs_it() {
         assert_eq!(new(|pc| (pc.os, pc.tpm) = (Some("linux".into()), Some(false))), None);
-        let windows = new_hardware(&PoolState::default(), GuestOs::Windows);
+        let windows = PcSpec {
+            disk_profile: DiskProfile::Modern,
+            cpu_model: CpuModel::Host,
+            serial_number: "uuid".into(),
+            ..PcSpec::new(GuestOs::Windows)
+        };
         assert_eq!(*new(|pc| pc.os = Some("windows".into())).unwrap(), windows);
         assert!(changed(VmSpec::default(), Some(BUILTIN), |pc| pc.tpm = Some(true)).is_err());
     }

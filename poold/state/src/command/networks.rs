@@ -48,8 +48,6 @@ pub enum NetworkCommand {
     Firewall(Box<FirewallCommand>),
 }
 
-impl NetworkCommand {}
-
 /// Content of [`NetworkCommand::SetNetwork`]. A field that is `None` is left unchanged.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SetNetwork {
@@ -137,5 +135,3 @@ pub struct CreateNetwork {
     #[serde(default, skip_serializing_if = "is_default")]
     pub ipv6: Ipv6Mode,
 }
-
-impl CreateNetwork {}

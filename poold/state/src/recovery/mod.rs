@@ -302,8 +302,7 @@ impl RecoveryRun<'_> {
             // If the hosts of all in-sync replicas survive, don't fall back to other replicas, but let an operator
             // choose. A missing in-sync disk may still be reconnected, and a replica that was being resynced may still
             // be empty.
-            let may_return = stay;
-            let is_stale = isr.is_empty() && !may_return;
+            let is_stale = isr.is_empty() && !stay;
             if is_stale {
                 // No in-sync replica survives, so fall back to out-of-sync replicas. Skip stores that have been
                 // recreated, because they are empty.

@@ -28,7 +28,7 @@ pub struct Event {
     pub cause: Option<EventCause>,
 }
 
-/// What distinguishes an event that the pool reads again from the others of its kind.
+/// The cause of an event. Alerts and the recovery hold use it to find events in the event log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum EventCause {
     /// A recovery hold was set.

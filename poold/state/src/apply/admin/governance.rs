@@ -214,8 +214,7 @@ impl Change<'_> {
         let cert_pem = std::mem::replace(&mut settings.ca_cert_pem, ca.cert_pem.clone());
         settings.ca_key_pem.clone_from(&ca.key_pem);
         settings.old_ca = Some(OldCa { cert_pem, cross_pem: ca.cross_pem.clone() });
-        let action = "certificate authority rotation started";
-        let message = format!("{action} by {}", self.principal);
+        let message = format!("certificate authority rotation started by {}", self.principal);
         self.pool_event(message);
         Ok(Outcome::Done)
     }
@@ -234,8 +233,7 @@ impl Change<'_> {
             return Err(GovernRejection::OldCertificate { host: host.name.clone() }.into());
         }
         self.state.settings.old_ca = None;
-        let action = "certificate authority rotation finished";
-        let message = format!("{action} by {}", self.principal);
+        let message = format!("certificate authority rotation finished by {}", self.principal);
         self.pool_event(message);
         Ok(Outcome::Done)
     }

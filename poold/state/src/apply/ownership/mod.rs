@@ -98,8 +98,7 @@ impl Change<'_> {
         for volume in volumes {
             self.transfer_volume(volume, owner, beginning)?;
         }
-        let placed = format!("placed on host {}", self.state.host_name(host));
-        let message = placed;
+        let message = format!("placed on host {}", self.state.host_name(host));
         self.vm_event(EventKind::VmPlaced, id, message);
         Ok(epoch)
     }

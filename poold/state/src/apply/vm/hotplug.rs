@@ -100,14 +100,6 @@ impl Vm {
 }
 
 impl Change<'_> {
-    fn hot_plugged(&self) -> &'static str {
-        "hot-plugged"
-    }
-
-    fn hot_unplugged(&self) -> &'static str {
-        "hot-unplugged"
-    }
-
     /// Hot-plugs a disk. Does nothing if the disk is no longer configured or hot-plug is not possible now.
     pub(crate) fn plug_vm_disk(&mut self, id: VmId, epoch: Epoch, volume: VolumeId) -> Applied {
         let vm = self.placed_at(id, epoch)?.clone();
@@ -129,7 +121,7 @@ impl Change<'_> {
         self.own_by_vm(volume, id, host)?;
         self.vm_mut(id)?.set_running_spec(machine);
         let name = self.state.volume(volume)?.name.clone();
-        self.vm_event(EventKind::VmChanged, id, format!("disk {name} {}", self.hot_plugged()));
+        self.vm_event(EventKind::VmChanged, id, format!("disk {name} hot-plugged"));
         Ok(Outcome::Vm(id))
     }
 
@@ -161,7 +153,7 @@ impl Change<'_> {
             pc.nic_models.insert(mac, vm.spec.nic_model(nic));
         }
         self.vm_mut(id)?.set_running_spec(machine);
-        self.vm_event(EventKind::VmChanged, id, format!("network interface {mac} {}", self.hot_plugged()));
+        self.vm_event(EventKind::VmChanged, id, format!("network interface {mac} hot-plugged"));
         Ok(Outcome::Vm(id))
     }
 
@@ -177,7 +169,7 @@ impl Change<'_> {
             bus.nics.remove(&mac);
         }
         vm.set_running_spec(machine);
-        self.vm_event(EventKind::VmChanged, id, format!("network interface {mac} {}", self.hot_unplugged()));
+        self.vm_event(EventKind::VmChanged, id, format!("network interface {mac} hot-unplugged"));
         Ok(Outcome::Vm(id))
     }
 
@@ -266,7 +258,7 @@ impl Change<'_> {
         // Raise the epoch to fence any writes that the VM's process still has in flight.
         self.raise_volume_epoch(volume, None, None)?;
         let name = self.state.volume(volume)?.name.clone();
-        self.vm_event(EventKind::VmChanged, id, format!("disk {name} {}", self.hot_unplugged()));
+        self.vm_event(EventKind::VmChanged, id, format!("disk {name} hot-unplugged"));
         Ok(())
     }
 }

@@ -206,8 +206,7 @@ impl Change<'_> {
         if !stopping || mode == StopMode::Force {
             vm.stop_mode = mode;
         }
-        let action = "stop requested";
-        self.vm_event(EventKind::VmDesired, id, format!("{action} by {}", self.principal));
+        self.vm_event(EventKind::VmDesired, id, format!("stop requested by {}", self.principal));
         if is_fenced {
             self.finish_stop_of_lost(id)?;
         }
@@ -264,8 +263,7 @@ impl Change<'_> {
         if vm.reboot != Some(StopMode::Force) {
             vm.reboot = Some(mode);
         }
-        let action = "reboot requested";
-        self.vm_event(EventKind::VmDesired, id, format!("{action} by {}", self.principal));
+        self.vm_event(EventKind::VmDesired, id, format!("reboot requested by {}", self.principal));
         Ok(Outcome::Task(task))
     }
 
@@ -283,8 +281,7 @@ impl Change<'_> {
         let vm = self.vm_mut(id)?;
         if vm.desired != Desired::Paused {
             vm.desired = Desired::Paused;
-            let action = "pause requested";
-            self.vm_event(EventKind::VmDesired, id, format!("{action} by {}", self.principal));
+            self.vm_event(EventKind::VmDesired, id, format!("pause requested by {}", self.principal));
         }
         Ok(Outcome::Vm(id))
     }
@@ -296,8 +293,7 @@ impl Change<'_> {
             return Err(Rejection::VmNotPaused { vm: vm.name.clone() });
         }
         vm.desired = Desired::Running;
-        let action = "resume requested";
-        self.vm_event(EventKind::VmDesired, id, format!("{action} by {}", self.principal));
+        self.vm_event(EventKind::VmDesired, id, format!("resume requested by {}", self.principal));
         Ok(Outcome::Vm(id))
     }
 

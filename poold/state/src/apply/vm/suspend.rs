@@ -110,8 +110,7 @@ impl Change<'_> {
         let ms = self.memory_copy_ms(id)?;
         let task = self.create_task(TaskKind::VmSuspend, id, Some(host), ms);
         self.vm_mut(id)?.task = Some(task);
-        let action = "suspend requested";
-        self.vm_event(EventKind::VmDesired, id, format!("{action} by {}", self.principal));
+        self.vm_event(EventKind::VmDesired, id, format!("suspend requested by {}", self.principal));
         Ok(Outcome::Task(task))
     }
 

@@ -172,8 +172,7 @@ impl Change<'_> {
         let name = self.state.store_name(store);
         let message = match replaces {
             Some(old) => {
-                let rebuilt = "rebuilt";
-                format!("the replica of host {} is {rebuilt} on host {name}", self.state.store_name(old))
+                format!("the replica of host {} is rebuilt on host {name}", self.state.store_name(old))
             }
             None => format!("gets one more replica, on host {name}"),
         };

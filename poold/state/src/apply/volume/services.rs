@@ -89,8 +89,7 @@ impl Change<'_> {
         let service = self.service_mut(id)?;
         service.wanted = ServiceWanted::Closed;
         service.task = Some(task);
-        let action = "end of NBD service requested";
-        self.service_event(id, format!("{action} by {}", self.principal));
+        self.service_event(id, format!("end of NBD service requested by {}", self.principal));
         if self.state.host(host)?.state == HostState::Lost {
             self.drop_service(id)?;
         }

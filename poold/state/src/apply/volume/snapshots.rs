@@ -125,8 +125,7 @@ impl Change<'_> {
         if !purpose.is_held() {
             self.make_room_for_snapshots(id)?;
         }
-        let action = "requested";
-        self.snapshot_event(snapshot, format!("{action} by {}", self.principal));
+        self.snapshot_event(snapshot, format!("requested by {}", self.principal));
         Ok(Outcome::Task(task))
     }
 
@@ -149,8 +148,7 @@ impl Change<'_> {
         }
         let task = self.create_work_task(TaskKind::SnapshotDelete { snapshot: id }, volume);
         self.set_snapshot(id, SnapshotState::Deleting { task: Some(task) })?;
-        let action = "deletion requested";
-        self.snapshot_event(id, format!("{action} by {}", self.principal));
+        self.snapshot_event(id, format!("deletion requested by {}", self.principal));
         Ok(Outcome::Task(task))
     }
 

@@ -13,7 +13,7 @@ use crate::{
 };
 use types::{SnapshotId, TaskId, VolumeId};
 
-/// Creates a pool at feature level `level` with one running VM. Returns the pool and the VM's disk volume.
+/// Creates a pool with one running VM. Returns the pool and the VM's disk volume.
 fn with_disk() -> (Pool, VolumeId) {
     let mut pool = Pool::new(3);
     let vm = pool.running_vm("web", pool.hosts()[0], HaPolicy::Restart);

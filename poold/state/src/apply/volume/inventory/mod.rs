@@ -210,41 +210,40 @@ impl PoolState {
     /// Explains what a volume's replica inventory is waiting for. Returns `None` if the volume is not in the inventory.
     pub(crate) fn inventory_wait_reason(&self, volume: &Volume) -> Option<String> {
         let copies = self.inventory.volumes.get(&volume.id)?;
-        let (replica, replicas) = ("replica", "replicas");
-        let describe = |obstacle: InventoryObstacle| match obstacle {
+        let describe = |obstacle: InventoryObstacle| {
+            match obstacle {
             InventoryObstacle::Unreported(store) if is_listed_for(volume, store) => format!(
-                "host {} has not reported its {replica} since the pool was recovered, and may have newer data",
+                "host {} has not reported its replica since the pool was recovered, and may have newer data",
                 self.store_name(store)
             ),
             InventoryObstacle::Unreported(store) => format!(
-                "host {} has not reported since the pool was recovered whether it has a newer {replica}",
+                "host {} has not reported since the pool was recovered whether it has a newer replica",
                 self.store_name(store)
             ),
             InventoryObstacle::Replaced(store) => format!(
-                "the block store of host {} is not the one with its {replica}: a disk is missing, or it was emptied",
+                "the block store of host {} is not the one with its replica: a disk is missing, or it was emptied",
                 self.store_name(store)
             ),
             InventoryObstacle::Unseen(store) => format!(
                 "the block store of host {} is not the one that the pool knew, which may have the newest \
-                 {replica}: a disk is missing, or it was emptied",
+                 replica: a disk is missing, or it was emptied",
                 self.store_name(store)
             ),
-            InventoryObstacle::Unfinished => format!(
-                "the newest data is only in {replicas} that are incomplete or damaged, or on a disk that was taken \
-                 out since the pool was recovered",
-            ),
+            InventoryObstacle::Unfinished => "the newest data is only in replicas that are incomplete or damaged, or on a disk that was taken \
+                 out since the pool was recovered".to_owned(),
+        }
         };
         let missing: Vec<String> =
             self.inventory_obstacles(volume, copies).into_iter().map(describe).collect();
         if missing.is_empty() {
-            return Some(format!("its {replicas} are being compared since the pool was recovered"));
+            return Some("its replicas are being compared since the pool was recovered".to_owned());
         }
         let have_all_reported = self.inventory.stores.iter().all(|(_, store)| store.incarnation.is_some());
         let otherwise = match copies.is_empty() && have_all_reported {
             true => {
-                format!("delete the volume if that disk is lost for good: no other store has a {replica}")
+                "delete the volume if that disk is lost for good: no other store has a replica".to_owned()
             }
-            false => format!("choose a {replica} with `poolctl volume recover {} --from HOST`", volume.name),
+            false => format!("choose a replica with `poolctl volume recover {} --from HOST`", volume.name),
         };
         Some(format!("{}. Bring back what is missing, or {otherwise}", missing.join("; ")))
     }
@@ -452,10 +451,7 @@ impl Change<'_> {
             Some(store) => store.is_given_up = true,
         }
         let host = self.state.store_name(id);
-        let (down, replica) = ("down", "replica");
-        let message = format!(
-            "{down} for too long since the pool was recovered: only volumes that had a {replica} there wait for it"
-        );
+        let message = "down for too long since the pool was recovered: only volumes that had a replica there wait for it".to_owned();
         self.event(EventKind::VolumeIsr, format!("host {host}"), message);
         self.settle_inventory()?;
         Ok(Outcome::Done)
