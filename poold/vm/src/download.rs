@@ -86,6 +86,7 @@ fn pull(fetcher: &Fetcher, inside: &Inside, folder: &Path, order: &PullOrder) ->
     Ok(match reporting(inside, PULL_TIMEOUT, pull) {
         Ok(Some(digest)) => inside.pulled(digest),
         Ok(None) => inside.unchanged(),
+        Err(error) if error.is_rate_limited() => inside.rate_limited(error.to_string()),
         Err(error) => inside.failed(error.to_string()),
     }?)
 }

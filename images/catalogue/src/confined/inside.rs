@@ -152,6 +152,14 @@ impl Inside {
         self.tell(&ProcessRequest::Failed { problem })
     }
 
+    /// Reports that the pull has failed because of the registry's rate limit.
+    ///
+    /// # Errors
+    /// Fails if the daemon has closed the socket.
+    pub fn rate_limited(&self, problem: String) -> io::Result<()> {
+        self.tell(&ProcessRequest::RateLimited { problem })
+    }
+
     async fn connect(&self, url: &Url, from: u64) -> Result<Connection, DialError> {
         let outside = |problem: String, may_pass| DialError::Outside { problem, may_pass };
         let broken = |error: io::Error| outside(error.to_string(), false);

@@ -24,6 +24,8 @@ pub enum Event {
     Unchanged,
     /// The download job has failed, so no disk contents follow.
     Failed { problem: String },
+    /// The pull of a container image has failed because of the registry's rate limit.
+    RateLimited { problem: String },
     /// The appliance has been downloaded completely; its disks follow, with the sizes in `disk_bytes`.
     Appliance { disk_bytes: Vec<u64>, warnings: Vec<String> },
     /// A container image has been unpacked; its disk follows.
@@ -109,6 +111,10 @@ pub fn serve(
             }
             ProcessRequest::Failed { problem } => {
                 tell(Event::Failed { problem });
+                DaemonReply::Done
+            }
+            ProcessRequest::RateLimited { problem } => {
+                tell(Event::RateLimited { problem });
                 DaemonReply::Done
             }
         };

@@ -38,6 +38,8 @@ pub enum ProcessRequest {
     Unchanged,
     /// Reports that the download or image processing has failed.
     Failed { problem: String },
+    /// Reports that a registry has refused the pull because of its rate limit.
+    RateLimited { problem: String },
     /// Reports that the OVF appliance has all its files, and gives the size of each disk whose data is sent next.
     Appliance { disk_bytes: Vec<u64>, warnings: Vec<String> },
     /// Reports that a container image has been unpacked into a disk of size `bytes`, whose data is sent next.

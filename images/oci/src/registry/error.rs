@@ -71,6 +71,12 @@ impl From<HttpError> for PullError {
 }
 
 impl PullError {
+    /// Returns whether the registry has refused the pull because of its rate limit.
+    #[must_use]
+    pub fn is_rate_limited(&self) -> bool {
+        matches!(self, Self::Status { status: StatusCode::TOO_MANY_REQUESTS, .. })
+    }
+
     /// Returns the pause before the next attempt, which is at least `minimum`, or `None` if a retry is futile.
     pub(super) fn pause(&self, minimum: Duration) -> Option<Duration> {
         let pause = match self {
@@ -83,9 +89,7 @@ impl PullError {
     fn is_transient(&self) -> bool {
         match self {
             Self::Http(error) => error.is_transient(),
-            Self::Status { status, .. } => {
-                status.is_server_error() || *status == StatusCode::TOO_MANY_REQUESTS
-            }
+            Self::Status { status, .. } => status.is_server_error() || self.is_rate_limited(),
             _ => false,
         }
     }

@@ -67,6 +67,8 @@ pub enum MachineError {
         key: ProcessKey,
         /// Name of the gRPC method.
         call: &'static str,
+        /// The status code of the refusal.
+        code: Code,
         /// The error message that the VM or volume process returned.
         cause: String,
     },
@@ -462,12 +464,13 @@ fn stop_request(subject: Subject, mode: StopMode) -> v1::MachineStopRequest {
 
 fn classify(key: ProcessKey, call: &'static str, status: &Status) -> MachineError {
     let cause = status.message().to_owned();
-    match status.code() {
+    let code = status.code();
+    match code {
         Code::FailedPrecondition
         | Code::InvalidArgument
         | Code::Aborted
         | Code::NotFound
-        | Code::ResourceExhausted => MachineError::Refused { key, call, cause },
+        | Code::ResourceExhausted => MachineError::Refused { key, call, code, cause },
         Code::Unavailable | Code::DeadlineExceeded | Code::Cancelled | Code::Unknown => {
             MachineError::NoAnswer { key, call, cause }
         }

@@ -84,13 +84,11 @@ impl ContainerImages<'_> {
             Some(Event::Whole { checksum, .. }) => Ok(Some(checksum)),
             Some(Event::Unchanged) => Ok(None),
             other => {
-                let problem = problem(other);
-                let remedy = if problem.contains("rate limit") {
-                    "wait, or add a login with `poolctl registry add`"
-                } else {
-                    remedy
+                let remedy = match other {
+                    Some(Event::RateLimited { .. }) => "wait, or add a login with `poolctl registry add`",
+                    _ => remedy,
                 };
-                Err(detailed(Code::FailedPrecondition, "IMAGE_NOT_FETCHED", &object, remedy, &problem))
+                Err(detailed(Code::FailedPrecondition, "IMAGE_NOT_FETCHED", &object, remedy, &problem(other)))
             }
         }
     }
@@ -149,6 +147,8 @@ async fn outcome(process: &mut Download, report: Report<'_>) -> Option<Event> {
 
 /// Returns the cause of a failure. It quotes the image or the registry, so it is shortened and stripped of control codes.
 fn problem(last: Option<Event>) -> String {
-    let Some(Event::Failed { problem }) = last else { return ENDED.to_owned() };
+    let Some(Event::Failed { problem } | Event::RateLimited { problem }) = last else {
+        return ENDED.to_owned();
+    };
     problem[..problem.floor_char_boundary(1000)].replace(char::is_control, "?")
 }

@@ -295,7 +295,7 @@ impl Download {
                 Ok(DownloadEvent::Whole { bytes, proof, checksum })
             }
             Some(Event::Unchanged) => Ok(DownloadEvent::Unchanged),
-            Some(Event::Failed { problem }) => Err(self.failed(&problem)),
+            Some(Event::Failed { problem } | Event::RateLimited { problem }) => Err(self.failed(&problem)),
             Some(Event::Appliance { .. } | Event::Unpacked { .. }) | None => Err(self.failed(ENDED)),
         }
     }

@@ -428,7 +428,7 @@ fn session_state(state: &PoolState, volume: VolumeId, key: TransferKey) -> Sessi
 
 pub(super) fn broken(error: &MachineError) -> Status {
     let text = error.to_string();
-    if !text.contains("no space left") {
+    if !matches!(error, MachineError::Refused { code: Code::ResourceExhausted, .. }) {
         return Status::aborted(text);
     }
     let remedy = "delete unused volumes or snapshots, or add a host; `poolctl host list -o wide` shows how full they are";
@@ -443,12 +443,15 @@ mod tests {
 
     #[test]
     fn a_full_disk_is_told_with_a_way_on() {
-        let refused = MachineError::Refused {
+        let refused = |code, cause: &str| MachineError::Refused {
             key: ProcessKey::volume(VolumeId(9), proto::Epoch(1)),
             call: "VolumeWrite",
-            cause: "write the volume at byte 4096: no space left".to_owned(),
+            code,
+            cause: cause.to_owned(),
         };
-        let detail = ErrorDetail::decode(broken(&refused).details()).unwrap();
+        let full = broken(&refused(Code::ResourceExhausted, "the disk is full"));
+        let detail = ErrorDetail::decode(full.details()).unwrap();
         assert!(detail.remedy.contains("host list"), "{}", detail.remedy);
+        assert_eq!(broken(&refused(Code::NotFound, "no snapshot `no space left`")).code(), Code::Aborted);
     }
 }

@@ -126,6 +126,8 @@ fn concurrent_pulls_make_one_version_and_updates_follow_the_tag() -> Result<()> 
     assert_eq!(image(&lab.run(&format!("container pull {reference}@{digest}"))?)["digest"], digest);
     registry.tokens.answer(TOKEN_PATH, &[Answer::Head("401 No".into())]);
     lab.refused(&format!("template update {name}"), "refuses the password")?;
+    registry.tokens.answer(TOKEN_PATH, &[Answer::Head("429 Slow\r\nRetry-After: 3600".into())]);
+    lab.refused(&format!("container pull {reference}"), "wait, or add a login")?;
     drop(registry);
     lab.refused(&format!("container pull {reference}"), "can't be reached")
 }
