@@ -104,6 +104,7 @@ pub const ALL: &[(&str, Source)] = &[
     ("ntfy", Conda("ntfy")),
     ("openssl", Debian("openssl")),
     ("pgrep", Debian("procps")),
+    ("pipx", Debian("pipx")),
     ("python3", Debian("python3")),
     ("qemu-img", Debian("qemu-utils")),
     ("qemu-io", Debian("qemu-utils")),

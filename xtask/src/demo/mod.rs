@@ -3,6 +3,7 @@
 
 pub mod container;
 pub mod debian;
+pub mod trial;
 
 use crate::build;
 use crate::guard::Guard;

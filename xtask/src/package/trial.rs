@@ -4,6 +4,7 @@
 use super::{Form, pack, safety};
 use crate::build::{self, Profile};
 use crate::install::install;
+use crate::{lab, machine};
 use ::tests::binaries::{build_probe, forget_this_package, workspace_dir};
 use ::tests::containers::Image;
 use ::tests::examples;
@@ -26,6 +27,7 @@ pub fn in_short(programs: &Path) -> Result<()> {
 /// clean Debian with systemd.
 pub fn at_length() -> Result<()> {
     install(&["mmdebstrap systemd-nspawn lintian zstd ip umoci skopeo"])?;
+    install(&["pipx openssl python3 qemu-img ssh-keygen", skip::tools::Q35])?;
     let packages = run_documented("cargo xtask package ")?;
     // Fail on any lintian warning, since it would also be reported when the package is uploaded.
     let mut lintian = Command::new("lintian");
@@ -40,7 +42,9 @@ pub fn at_length() -> Result<()> {
         .args(packages)
         .args(tarball)
         .arg(image)
-        .env("BUILT", Profile::Release.directory());
+        .env("BUILT", Profile::Release.directory())
+        .env("CLOUD_IMAGE", lab::cloud_image_with_grub()?)
+        .envs(machine::linux_guests_are_missing()?.map(|_| ("EMULATE_LINUX", "1")));
     ["bookworm", "trixie"]
         .into_iter()
         .try_for_each(|suite| build::run(trial.env("SUITE", suite)).context(suite))

@@ -21,7 +21,7 @@ use crate::build::{self, Profile, cargo, prebuilt};
 use crate::install::install;
 use crate::lab::Group;
 use crate::machine::{BROWSER_TOOLS, DISK_TOOLS, GRUB_TOOLS, IMAGE_TOOLS, NETWORK_TOOLS};
-use crate::{lab, machine, package, released, tidy, web};
+use crate::{demo, lab, machine, package, released, tidy, web};
 use ::tests::binaries::{OTHER_PROGRAMS, POOL_PROGRAMS, workspace_dir};
 use ::tests::containers::guest_files_of;
 use anyhow::{Context, Result, ensure};
@@ -277,6 +277,7 @@ static STEPS: &[Step] = &[
         .long(),
     Step::new("long-kubernetes", lab::kubernetes::ABOUT, lab::kubernetes::run).needs(TESTS).long(),
     Step::new("long-packages", "the packages in clean Debian 12 and 13", package::at_length).long(),
+    Step::new("long-demo", "the demos, with the commands of the README", demo::trial::run).long(),
     Step::new("long-browser", "all journeys through the web console", || web::visit_at_length(&programs()))
         .tools(BROWSER_TOOLS)
         .needs(PROGRAMS)
