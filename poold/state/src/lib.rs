@@ -27,13 +27,12 @@
 
 mod analysis;
 pub(crate) mod apply;
+mod common;
+mod derived;
 #[cfg(test)]
 mod fixture;
-mod phases;
-mod queries;
 pub mod replay;
 pub mod resolve;
-pub mod zones;
 
 pub mod alerts;
 pub mod command;
@@ -42,28 +41,22 @@ pub mod features;
 pub mod form;
 pub mod invariants;
 pub mod lease;
-pub mod limits;
 pub mod outcome;
 pub mod planner;
-pub mod plural;
 pub mod reconcile;
 pub mod recovery;
-pub mod redundancy;
 pub mod rejection;
-pub mod safety;
 pub mod scope;
-pub mod shutdown;
 pub mod spec;
 pub mod state;
 pub mod stored;
-mod thread_safe;
-pub mod timing;
-pub mod workload;
 
-pub use analysis::{capacity, explain, quorum};
+pub use analysis::{capacity, explain, quorum, shutdown};
 pub use apply::placement::balance;
 pub use apply::{DrainBlocker, DrainPlan, PlacementPurpose, Rank, Reserved};
 pub use command::Command;
+pub use common::{limits, plural, safety, timing};
+pub use derived::{redundancy, workload, zones};
 pub use entry::{Entry, EntryError, EntryForm, Seed};
 pub use outcome::Outcome;
 pub use rejection::{GovernRejection, Rejection, RejectionClass};

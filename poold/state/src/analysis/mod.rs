@@ -4,3 +4,4 @@ pub mod capacity;
 pub mod explain;
 pub mod quorum;
 mod rehearsal;
+pub mod shutdown;

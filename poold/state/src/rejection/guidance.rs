@@ -1,7 +1,7 @@
 //! The stable reason code, class, object and remedy of each rejection.
 
 use super::{Field, ObjectKind, Rejection};
-use crate::phases::HostState;
+use crate::common::phases::HostState;
 use crate::plural::counted;
 use types::units::name;
 
@@ -448,7 +448,7 @@ fn range_remedy(field: Field, value: u64, (min, max): (u64, u64)) -> String {
         format!("{range}; add a unit, for example {value}MiB: a number alone means bytes")
     } else if field == Field::Disks && max < crate::limits::VM_DISKS_MAX as u64 {
         let most = crate::limits::VM_DISKS_MAX;
-        format!("{range}; up to {most} disks need `--bus pci` and feature level 6 (`poolctl upgrade status`)")
+        format!("{range}; up to {most} disks need `--bus pci`")
     } else {
         range
     }

@@ -41,7 +41,7 @@ pub use volumes::VolumeRejection;
 pub use words::{Field, ObjectKind};
 
 use crate::{
-    phases::{HostState, MigrationDirection, MigrationPhase},
+    common::phases::{HostState, MigrationDirection, MigrationPhase},
     plural::agreeing,
     timing::TimingError,
 };

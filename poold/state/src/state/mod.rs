@@ -24,7 +24,7 @@ pub mod template;
 pub mod vm;
 pub mod volume;
 
-pub use crate::phases::{HostState, MigrationDirection, MigrationPhase};
+pub use crate::common::phases::{HostState, MigrationDirection, MigrationPhase};
 pub use crate::spec::content_hash::{ContentHash, ParseContentHashError};
 pub use admin::alert::{Alert, AlertKind};
 pub use admin::audit::{AuditLog, AuditRecord};

@@ -4,11 +4,10 @@
 //! |---|---|---|
 //! | in sync here | lacks the volume | the replica is gone |
 //! | in sync only here | lacks part of the volume | the replica is gone: no owner can start from it, but an operator may choose it |
-//! | in sync here, with another log | is new | below level 5: it leaves the in-sync set, since `apply` would mistake it for the old store |
 //! | no replica here | holds other data of the volume | no replica may be placed here |
 //! | other data is here | no longer holds it: the right disk is back | a replica may be placed here |
 //!
-//! Each correction is an in-sync set change that the host proposes about itself. From feature level 5 it names an
+//! Each correction is an in-sync set change that the host proposes about itself. It names an
 //! incarnation that no store has, so that it can't be mistaken for an owner's change.
 
 use crate::{

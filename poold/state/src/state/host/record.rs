@@ -1,9 +1,9 @@
 //! Hosts and the tokens with which they join.
 
 use super::qemu::QemuSupport;
+use crate::common::phases::HostState;
 use crate::form::is_default;
 use crate::limits::STORE_REPLICAS_PERCENT_MAX;
-use crate::phases::HostState;
 use crate::state::network::HostNetwork;
 use serde::{Deserialize, Serialize};
 use std::{cmp::Ordering, collections::BTreeMap};

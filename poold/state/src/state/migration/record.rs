@@ -18,7 +18,7 @@ use super::{
     handover::{Handover, VolumeHandover},
     statistics::MigrationRecord,
 };
-use crate::phases::MigrationPhase;
+use crate::common::phases::MigrationPhase;
 use serde::{Deserialize, Serialize};
 use types::{
     CertificateFingerprint, Epoch, HostId, IsrVersion, MigrationId, Sequence, TaskId, VmId, VolumeId,
