@@ -189,15 +189,11 @@ pub fn features_of(entries: &[kvm_cpuid_entry2]) -> CpuFeatures {
     }
 }
 
-/// Returns the features in a guest's CPUID that a host lacks. The features in `later` are not compared if the host runs
-/// release 0.1, which doesn't report them.
+/// Returns the features in a guest's CPUID that a host lacks.
 pub fn missing_features(seen: &[kvm_cpuid_entry2], host: &CpuFeatures) -> Vec<String> {
     let mut seen = features_of(seen);
     for (word, place) in seen.words.iter_mut().zip(WORDS) {
         *word &= !set_by_machine(place);
-    }
-    if host.later.is_none() {
-        seen.later = LaterFeatures::default();
     }
     seen.missing_in(host)
 }
@@ -448,10 +444,9 @@ mod tests {
         let (more, further) = (found(&guest, 7, 0).unwrap(), found(&guest, 7, 1).unwrap());
         assert_eq!((more.ecx & SHADOW_STACKS, more.edx & (EDX_IBT | EDX_ARCH_CAPABILITIES)), (0, 0));
         assert_eq!(further.edx, 0);
-        // A guest booted by release 0.1 is also checked against the CPU features added after 0.1, but only if the host
-        // reports those features.
+        // A guest booted by release 0.1 is also checked against the CPU features added after 0.1.
         let mut old = cpuid_of(&host, Topology { vcpus: 2, ..one }, 0, &all).as_slice().to_vec();
-        assert_eq!(missing_features(&old, &released), Vec::<String>::new(), "such a host does not say");
+        assert!(missing_features(&old, &released).contains(&"avx_vnni_int8".to_owned()));
         let mut less = all;
         less.later.words[0] = !(1 << 4);
         assert_eq!(missing_features(&old, &less), ["avx_vnni_int8"]);

@@ -1,7 +1,5 @@
 //! Detects firewalls between hosts before a join or a migration, and names the source, destination, protocol and port
 //! that are blocked.
-//!
-//! Hosts of older versions can't run these probes and are skipped.
 
 use crate::agent::{Agents, ports::try_ports};
 use pool_state::{

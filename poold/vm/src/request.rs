@@ -34,8 +34,7 @@ pub type Reply = Answer<v1::MachineStatus>;
 pub struct GuestShutdownTimeout(pub Duration);
 
 impl GuestShutdownTimeout {
-    /// Converts the timeout in milliseconds from a daemon's request. Zero, which daemons of release 0.1 always send,
-    /// selects the default.
+    /// Converts the timeout in milliseconds from a daemon's request. Zero selects the default.
     pub fn of_message(ms: u64) -> Self {
         if ms == 0 { Self::default() } else { Self(Duration::from_millis(ms)) }
     }

@@ -4,9 +4,8 @@
 //! A guest keeps the features that it saw at boot, so it can migrate to any host whose [`CpuFeatures`] include them,
 //! regardless of the profile's name.
 //!
-//! Release 0.1 knows and stores exactly the words of [`WORDS`]. Newer features are in [`LaterFeatures`], which stays at
-//! its default, hidden from guests, while the pool has hosts of 0.1. [`Mitigations`] were added in the same way with
-//! feature level 6.
+//! Release 0.1 stored exactly the words of [`WORDS`]. Newer features are in [`LaterFeatures`] and [`Mitigations`], which
+//! are empty in the records of older releases.
 //!
 //! Hosts report their words unfiltered, so that guests of older machine versions still find their features. `model` selects the features
 //! of a guest that boots with machine version 3.

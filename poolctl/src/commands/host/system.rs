@@ -24,7 +24,7 @@ const SYSTEM_LIMIT: Duration = Duration::from_secs(1);
 struct Details {
     #[serde(flatten)]
     host: Host,
-    /// `None` if the host does not answer or runs an older version.
+    /// `None` if the host does not answer.
     system: Option<HostSystem>,
 }
 

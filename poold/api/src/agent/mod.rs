@@ -253,8 +253,7 @@ impl Agents {
         }
     }
 
-    /// Asks a host to probe ports and report the unreachable ones. Returns `None` if the host does not answer or runs
-    /// an older version.
+    /// Asks a host to probe ports and report the unreachable ones. Returns `None` if the host does not answer.
     pub async fn reach(&self, host: HostId, ports: AgentReachRequest) -> Option<AgentReached> {
         if host == self.me {
             return Some(ports::try_ports(&ports).await);
@@ -263,7 +262,7 @@ impl Agents {
     }
 
     /// Asks a host to answer probes briefly on one of its migration ports, and returns that address. Returns `None` if
-    /// the host fails or runs an older version.
+    /// the host fails.
     pub async fn open_port(&self, host: HostId) -> Option<String> {
         if host == self.me {
             return self.facts.open_port().await.ok().map(|address| address.to_string());

@@ -61,8 +61,7 @@ pub fn volume(state: &PoolState, volume: &Volume, facts: &Facts) -> v1::Volume {
     view
 }
 
-/// Returns the reasons for stalled resyncs that the owners of `volumes` report. Owners of releases 0.1 and 0.2 report
-/// none.
+/// Returns the reasons for stalled resyncs that the owners of `volumes` report.
 pub fn reports<'a>(volumes: impl IntoIterator<Item = &'a Volume>, facts: &Facts) -> OwnerReports {
     let stall = |stalled: &v1::StalledResync| {
         let stall = match stalled.obstacle.as_str() {

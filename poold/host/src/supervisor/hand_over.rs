@@ -14,7 +14,7 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 /// Sends a NIC's tap to the process that listens on `socket`. Blocks until the process acknowledges it.
 ///
 /// # Errors
-/// Fails if the process has exited or is of an older release without hot-plug.
+/// Fails if the process has exited.
 pub fn hand_over(socket: &Path, nic: MacAddress, tap: &OwnedFd) -> io::Result<()> {
     let mut stream = UnixStream::connect(socket)?;
     stream.set_read_timeout(Some(ANSWER_TIMEOUT))?;

@@ -14,7 +14,7 @@ use crate::{
 use clap::{ArgGroup, Args, ValueHint};
 use proto::{ByteCount, units::rate, v1::AddBackupTargetRequest};
 use std::{cell::Cell, fs, path::PathBuf};
-use tonic::{Code, Status};
+use tonic::Status;
 
 /// Arguments of `poolctl backup target add`.
 #[derive(Debug, Args)]
@@ -107,5 +107,5 @@ pub async fn run(arguments: AddArguments, session: &mut Session) -> Result<(), F
 /// Returns whether an error proves that its attempt has not created the target.
 fn has_created_nothing(status: &Status) -> bool {
     let Failure { exit, reason, .. } = status.clone().into();
-    reason == "TARGET_NOT_CREATED" || exit == Exit::Denied || status.code() == Code::Unimplemented
+    reason == "TARGET_NOT_CREATED" || exit == Exit::Denied
 }
