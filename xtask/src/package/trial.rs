@@ -4,7 +4,7 @@
 use super::{Form, pack, safety};
 use crate::build::{self, Profile};
 use crate::install::install;
-use crate::{lab, machine};
+use crate::machine;
 use ::tests::binaries::{build_probe, forget_this_package, workspace_dir};
 use ::tests::containers::Image;
 use ::tests::examples;
@@ -24,8 +24,8 @@ pub fn in_short(programs: &Path) -> Result<()> {
 }
 
 /// Builds the packages, the tarball and the programs with the commands of the manual, runs lintian, and tests all three in a
-/// clean Debian with systemd.
-pub fn at_length() -> Result<()> {
+/// clean Debian with systemd. `cloud_image` stands in for the one that Debian publishes.
+pub fn at_length(cloud_image: &Path) -> Result<()> {
     install(&["mmdebstrap systemd-nspawn lintian zstd ip umoci skopeo"])?;
     install(&["pipx openssl python3 qemu-img ssh-keygen", skip::tools::Q35])?;
     let packages = run_documented("cargo xtask package ")?;
@@ -43,7 +43,7 @@ pub fn at_length() -> Result<()> {
         .args(tarball)
         .arg(image)
         .env("BUILT", Profile::Release.directory())
-        .env("CLOUD_IMAGE", lab::cloud_image_with_grub()?)
+        .env("CLOUD_IMAGE", cloud_image)
         .envs(machine::linux_guests_are_missing()?.map(|_| ("EMULATE_LINUX", "1")));
     ["bookworm", "trixie"]
         .into_iter()

@@ -276,7 +276,10 @@ static STEPS: &[Step] = &[
         .needs(PROGRAMS)
         .long(),
     Step::new("long-kubernetes", lab::kubernetes::ABOUT, lab::kubernetes::run).needs(TESTS).long(),
-    Step::new("long-packages", "the packages in clean Debian 12 and 13", package::at_length).long(),
+    Step::new("long-packages", "the packages in clean Debian 12 and 13", || {
+        package::at_length(&lab::cloud_image_with_grub()?)
+    })
+    .long(),
     Step::new("long-demo", "the demos, with the commands of the README", demo::trial::run).long(),
     Step::new("long-browser", "all journeys through the web console", || web::visit_at_length(&programs()))
         .tools(BROWSER_TOOLS)

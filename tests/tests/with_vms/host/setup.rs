@@ -93,7 +93,13 @@ fn what_cargo_installs_from_a_clone_runs_a_vm() -> Result<()> {
     let line = tests::examples::command("docs/install.md", "cargo install ")?.replace("URL", &url);
     let mut install = Command::new("sh");
     forget_this_package(install.args(["-c", &line])).env_remove("RUSTC_WORKSPACE_WRAPPER");
-    // Keep the target directory for the next run.
+    // Keep the libraries for the next run, but not our crates: their build scripts would watch the earlier commit's checkout.
+    let mut clean = Command::new("cargo");
+    clean.args(["clean", "--quiet", "--workspace", "--release", "--target-dir"]).arg(folder.join("target"));
+    ensure!(
+        forget_this_package(clean.current_dir(workspace_dir())).status()?.success(),
+        "cargo clean failed"
+    );
     install.env("CARGO_INSTALL_ROOT", &folder).env("CARGO_TARGET_DIR", folder.join("target"));
     ensure!(install.status()?.success(), "cargo install failed");
 
