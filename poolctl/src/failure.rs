@@ -94,6 +94,13 @@ impl Failure {
         self
     }
 
+    /// Replaces the remedy by the `names` that resemble the unknown name `text`, if there are any.
+    #[must_use]
+    pub fn suggesting<'a>(mut self, text: &str, names: impl IntoIterator<Item = &'a str>) -> Self {
+        self.remedy = proto::units::suggestions::did_you_mean(text, names).unwrap_or(self.remedy);
+        self
+    }
+
     /// Returns the usage error for a `set` command without any setting.
     #[must_use]
     pub fn no_change(kind: &str, name: &str) -> Self {

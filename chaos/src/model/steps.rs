@@ -105,7 +105,6 @@ impl Model<'_> {
     /// Picks a name for a new volume, often that of a deleted one, to check that old data doesn't reappear.
     fn new_name(&mut self) -> String {
         let used = self.random.random_bool(0.7).then(|| self.free_names.pop()).flatten();
-        // Use fixed-width numbers: read-only commands accept name prefixes, so no name may be a prefix of another.
         used.unwrap_or_else(|| format!("{PREFIX}model{:07}", self.next_serial()))
     }
 

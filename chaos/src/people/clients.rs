@@ -25,7 +25,9 @@ pub(super) fn half_names(person: &Person<'_>) -> Result<()> {
         pool.create_volume(name, "1MiB", 2)?;
         pool.json(&["volume", "snapshot", name, "daily"])?;
     }
-    let refusals: [(&[&str], i32, &str); 9] = [
+    let refusals: [(&[&str], i32, &str); 11] = [
+        (&["volume", "show", "people-ab-"], 3, "people-ab-old"),
+        (&["volume", "export", "people-ab-", "-"], 3, "people-ab-old"),
         (&["volume", "delete", "people-"], 3, "people-a"),
         (&["volume", "delete", "people"], 3, "people-a"),
         (&["volume", "resize", "people-ab-", "1GiB"], 3, "people-ab-old"),

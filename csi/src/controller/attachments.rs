@@ -38,7 +38,7 @@ async fn vm_of_node(pool: &Pool, node: &str) -> Result<Option<Vm>> {
 
 async fn refresh(pool: &Pool, vm: &Vm) -> Result<Vm> {
     let now: Vm = pool.call("VmService/Where", v1::VmRef { r#ref: vm.name.clone() }).await?;
-    // The name of a deleted VM may be a prefix of another.
+    // The name of a deleted VM may belong to another by now.
     if now.id == vm.id { Ok(now) } else { Err(Status::not_found(format!("VM {} is gone", vm.name))) }
 }
 

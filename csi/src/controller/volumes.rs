@@ -31,7 +31,7 @@ pub fn is_tombstone(volume: &Volume) -> bool {
 /// Returns the volume with exactly this name, even if it is not the driver's.
 pub async fn named(pool: &Pool, name: &str) -> Result<Option<Volume>> {
     match pool.call::<Volume>("VolumeService/Show", v1::VolumeRef { r#ref: name.into() }).await {
-        // The pool also matches prefixes, and rejects an ambiguous one.
+        // Hosts of 0.4 also match prefixes, and reject an ambiguous one.
         Err(status) if has_reason(&status, "AMBIGUOUS_REFERENCE") => Ok(None),
         shown => Ok(optional(shown)?.filter(|it| it.name == name)),
     }

@@ -62,8 +62,8 @@ pub fn without_line_end(words: impl IntoIterator<Item = OsString>) -> Vec<OsStri
 
 /// Manage a pool of virtual machine hosts.
 ///
-/// Refer to an object by its full name or its ID, and to a snapshot by VOLUME@NAME. Read-only commands also accept an
-/// unambiguous prefix of a name. Sizes have a unit: G, Gi and GiB are 2^30 bytes, GB is 10^9.
+/// Refer to an object by its full name or its ID, and to a snapshot by VOLUME@NAME. Sizes have a unit: G, Gi and GiB are
+/// 2^30 bytes, GB is 10^9.
 #[derive(Debug, Parser)]
 #[command(name = "poolctl", version, propagate_version = true, arg_required_else_help = true)]
 #[command(

@@ -171,7 +171,7 @@ async fn refuse_host_as_vm(names: &[String], session: &Session) -> Result<(), Fa
     let host = call!(session.client, HostServiceClient, show, v1::HostRef { r#ref: last.clone() }).await;
     let Ok(host) = host else { return Ok(()) };
     match call!(session.client, VmServiceClient, show, v1::VmRef { r#ref: last.clone() }).await {
-        // A host's full name may also be the prefix of a VM's.
+        // Hosts of 0.4 also match the prefix of a VM's name.
         Ok(vm) if vm.name == *last || host.name != *last => Ok(()),
         _ => {
             let failure = Failure::new(

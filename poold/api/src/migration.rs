@@ -52,18 +52,7 @@ struct ResolvedMigration {
     options: MigrationOptions,
 }
 
-/// Purpose of a migration request. Starting a migration requires full names; planning one also accepts name prefixes.
-#[derive(Clone, Copy)]
-enum Purpose {
-    Move,
-    Plan,
-}
-
-fn resolve_request(
-    state: &PoolState,
-    request: &StartMigrationRequest,
-    aim: Purpose,
-) -> Result<ResolvedMigration, Status> {
+fn resolve_request(state: &PoolState, request: &StartMigrationRequest) -> Result<ResolvedMigration, Status> {
     let policy = match request.policy.as_str() {
         "" | "default" => MigrationPolicy::Default,
         "gentle" => MigrationPolicy::Gentle,
@@ -76,18 +65,11 @@ fn resolve_request(
             )));
         }
     };
-    let host = |text| match aim {
-        Purpose::Move => views::found(state.resolve_host(text)),
-        Purpose::Plan => views::found(state.find_host(text)),
-    };
     let target = match request.target.as_str() {
         "" => None,
-        text => Some(host(text)?.id),
+        text => Some(views::found(state.resolve_host(text))?.id),
     };
-    let vm = match aim {
-        Purpose::Move => views::found(state.resolve_vm(&request.vm)),
-        Purpose::Plan => views::found(state.find_vm(&request.vm)),
-    };
+    let vm = views::found(state.resolve_vm(&request.vm));
     let options = MigrationOptions {
         policy,
         bandwidth_bytes_per_s: request.bandwidth_bytes_per_s,
@@ -213,7 +195,7 @@ impl MigrationService for MigrationApi {
         let mut request = request.into_inner();
         let meta = request.meta.take();
         let ResolvedMigration { vm, target, options } =
-            resolve_request(&*self.context.read().await?, &request, Purpose::Move)?;
+            resolve_request(&*self.context.read().await?, &request)?;
         let command = Command::Migration(MigrationCommand::StartMigration { vm, target, options });
         let (outcome, state) = self.context.change(&principal, meta, command).await?;
         let Outcome::Migration { migration, .. } = outcome else { return Err(views::unexpected(outcome)) };
@@ -265,8 +247,7 @@ impl MigrationService for MigrationApi {
     async fn plan(&self, request: Request<StartMigrationRequest>) -> Result<Response<MigrationPlan>, Status> {
         require_user(&request)?;
         let state = self.context.read().await?;
-        let ResolvedMigration { vm, target, options } =
-            resolve_request(&state, request.get_ref(), Purpose::Plan)?;
+        let ResolvedMigration { vm, target, options } = resolve_request(&state, request.get_ref())?;
         let mut blockers: Vec<String> = state.migration_blockers(vm, target).iter().map(blocker).collect();
         blockers.extend(state.option_blockers(vm, &options).iter().map(blocker));
         let chosen = match target {

@@ -92,6 +92,16 @@ pub fn found<T>(result: Result<T, impl Refusal>) -> Result<T, Status> {
     result.map_err(|refusal| rejected(&refusal))
 }
 
+/// Returns the status for a reference that fits several objects. Each of the `candidates` is a reference to one of them.
+pub fn ambiguous(object: &str, cause: &str, candidates: impl IntoIterator<Item = String>) -> Status {
+    use proto::units::suggestions::{NAMES_SHOWN, list};
+    let mut candidates = Vec::from_iter(candidates);
+    let count = candidates.len();
+    candidates.truncate(NAMES_SHOWN);
+    let remedy = format!("write {}", list(candidates, count, "or"));
+    detailed(Code::InvalidArgument, "AMBIGUOUS_REFERENCE", object, &remedy, cause)
+}
+
 /// Returns the status for an outcome that doesn't match the command, because its request ID was used for another
 /// command.
 pub fn unexpected(outcome: Outcome) -> Status {

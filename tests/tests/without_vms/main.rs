@@ -7,5 +7,6 @@ mod automation;
 mod container_images;
 mod descriptors;
 mod host;
+mod names;
 mod q35_imports;
 mod volume;

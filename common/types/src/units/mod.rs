@@ -11,6 +11,7 @@ pub mod endpoint;
 pub mod name;
 pub mod number;
 pub mod rate;
+pub mod suggestions;
 pub mod text;
 
 use serde::{Deserialize, Serialize};

@@ -81,6 +81,12 @@ pub fn trimmed(text: &str) -> &str {
     text.trim_matches(|c: char| c.is_whitespace() || matches!(c, '\u{feff}' | '\u{200b}'..='\u{200f}'))
 }
 
+/// Returns the name in a reference of the form `=NAME`, which means the same as `NAME`.
+#[must_use]
+pub fn without_exact_mark(text: &str) -> &str {
+    text.strip_prefix('=').unwrap_or(text)
+}
+
 /// Lower-case Cyrillic and Greek letters that look like Latin ones or share their keys, with their Latin equivalents.
 /// Users who switch keyboard layouts type them unnoticed.
 const HOMOGLYPHS: [(&str, &str); 2] =

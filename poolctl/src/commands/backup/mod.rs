@@ -360,19 +360,18 @@ async fn end_of_tasks(
     batch::each(session, skipped.chain(tasks.into_iter().map(Ok)).collect(), end).await
 }
 
-/// Finds a target or plan by its name or ID, which `keys` returns. A prefix of the name must be unambiguous.
+/// Finds a target or plan by its name or ID, which `keys` returns.
 fn find<'a, T>(
     items: &'a [T],
     kind: &str,
     wanted: &str,
     keys: impl Fn(&T) -> [String; 2],
 ) -> Result<&'a T, Failure> {
-    let exact = items.iter().find(|item| keys(item).iter().any(|key| key == wanted));
-    let similar: Vec<&T> = items.iter().filter(|item| keys(item)[0].starts_with(wanted)).collect();
-    match (exact, similar.as_slice()) {
-        (Some(item), _) | (None, &[item]) => Ok(item),
-        _ => Err(not_found(kind, wanted)),
-    }
+    let wanted = proto::units::name::without_exact_mark(wanted);
+    items.iter().find(|item| keys(item).iter().any(|key| key == wanted)).ok_or_else(|| {
+        let all: Vec<_> = items.iter().map(&keys).collect();
+        not_found(kind, wanted).suggesting(wanted, all.iter().map(|[name, _]| name.as_str()))
+    })
 }
 
 fn not_found(kind: &str, name: &str) -> Failure {

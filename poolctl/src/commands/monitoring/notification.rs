@@ -183,10 +183,12 @@ async fn set(name: String, options: ChannelOptions, session: &mut Session) -> Re
     if options == ChannelOptions::default() {
         return Err(Failure::no_change("notification", &name));
     }
-    let Some(old) = channels(session).await?.channels.into_iter().find(|channel| channel.name == name) else {
+    let all = channels(session).await?.channels;
+    let Some(old) = all.iter().find(|channel| channel.name == name).cloned() else {
         let (object, cause) = (format!("channel {name}"), format!("there is no channel `{name}`"));
         return Err(Failure::new(Exit::NotFound, "CHANNEL_NOT_FOUND", object, cause)
-            .with_remedy("see `poolctl notification list`"));
+            .with_remedy("see `poolctl notification list`")
+            .suggesting(&name, all.iter().map(|channel| channel.name.as_str())));
     };
     let spec = Some(options.applied(old.spec.unwrap_or_default()).await?);
     let request = NotificationChannelRequest { meta: new_meta(), name, spec };

@@ -12,7 +12,7 @@ use crate::{
 };
 use clap::Subcommand;
 use proto::{
-    ClusterId, HostId, VmId,
+    ClusterId,
     cpu::CpuProfile,
     v1::{
         self, AddToClusterRequest, ClusterRef, CreateClusterRequest, DeleteClusterRequest, HostRef,
@@ -107,25 +107,14 @@ pub async fn run(command: ClusterCommand, session: &mut Session) -> Result<(), F
 
 /// Checks that the named host or VM exists, so that a typo is rejected before any cluster membership changes.
 async fn check_member(member: &Member, session: &Session) -> Result<(), Failure> {
-    let (kind, reason, text, id, name) = match member {
+    match member {
         Member::Host(text) => {
-            let request = HostRef { r#ref: text.clone() };
-            let host = call!(session.client, HostServiceClient, show, request).await?;
-            ("host", "HOST_NOT_FOUND", text, HostId(host.id).to_string(), host.name)
+            call!(session.client, HostServiceClient, show, HostRef { r#ref: text.clone() }).await.map(drop)
         }
         Member::Vm(text) => {
-            let request = VmRef { r#ref: text.clone() };
-            let vm = call!(session.client, VmServiceClient, show, request).await?;
-            ("vm", "VM_NOT_FOUND", text, VmId(vm.id).to_string(), vm.name)
+            call!(session.client, VmServiceClient, show, VmRef { r#ref: text.clone() }).await.map(drop)
         }
-    };
-    // `show` accepts name prefixes, but a change requires the full name or ID.
-    if *text == name || *text == id {
-        return Ok(());
     }
-    let cause = format!("there is no {kind} `{text}`");
-    Err(Failure::new(Exit::NotFound, reason, format!("{kind} {text}"), cause)
-        .with_remedy(format!("did you mean `{name}`? Use the full name")))
 }
 
 /// Moves hosts and VMs into a cluster, with one request each. If the pool rejects a request, those already moved stay

@@ -140,11 +140,12 @@ async fn snapshot_disks(session: &mut Session, origin: &v1::Vm, name: &str) -> R
     let vm = origin.name.as_str();
     let request = ListVmSnapshotsRequest { vm: vm.to_owned(), ..Default::default() };
     let all = call!(session.client, VmServiceClient, list_snapshots, request).await?;
-    let found = all.snapshots.into_iter().find(|snapshot| snapshot.name == name);
+    let found = all.snapshots.iter().find(|snapshot| snapshot.name == name).cloned();
     let found = found.ok_or_else(|| {
         let cause = format!("vm {vm} has no snapshot {name}");
         Failure::new(Exit::NotFound, "SNAPSHOT_NOT_FOUND", format!("snapshot {vm}@{name}"), cause)
             .with_remedy(format!("see `poolctl vm snapshots {vm}`"))
+            .suggesting(name, all.snapshots.iter().map(|snapshot| snapshot.name.as_str()))
     })?;
     if let Some(text) = export::snapshot_warning(origin, &found) {
         warning(&text);

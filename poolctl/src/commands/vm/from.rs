@@ -137,6 +137,7 @@ async fn saved_ssh_keys(names: &[String], session: &Session) -> Result<Vec<Strin
                 "you have no saved key of this name",
             )
             .with_remedy("poolctl ssh-key list")
+            .suggesting(name, keys.iter().map(|key| key.name.as_str()))
         })
     };
     names.iter().map(find).collect()

@@ -44,7 +44,6 @@ pub async fn run(vm: &str, interval: Duration, session: &mut Session) -> Result<
 /// # Errors
 /// Fails if the pool is unreachable or rejects a request.
 pub async fn history(vm: &str, since: Duration, session: &mut Session) -> Result<(), Failure> {
-    // Resolve the VM with `show`, so that this command accepts a name prefix as all read-only commands do.
     let found = call!(session.client, VmServiceClient, show, VmRef { r#ref: vm.to_owned() }).await?;
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let since_ms = u64::try_from(now.saturating_sub(since).as_millis()).unwrap_or(u64::MAX).max(1);

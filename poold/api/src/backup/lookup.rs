@@ -1,6 +1,6 @@
 //! Finds repositories in the pool state, and backups on their targets.
 
-use super::reference::{self, Selector};
+use super::reference;
 use crate::views::found;
 use backup_protocol::{BackupContent, BackupId, DISK_PREFIX, Listed, Part, Request};
 use futures::{StreamExt as _, future::join_all, stream};
@@ -8,10 +8,10 @@ use pool_state::{
     PoolState,
     state::{BackupRepository, BackupSource, RepositoryKey},
 };
-use poold_core::status::{detailed, sentence};
+use poold_core::status::{ambiguous, detailed, sentence};
 use poold_host::backup::{Targets, expiry, settings::Manifest};
-use proto::BackupTargetId;
-use std::{cmp::Reverse, sync::Arc};
+use proto::{BackupTargetId, VolumeId, units::suggestions::did_you_mean};
+use std::{cmp::Reverse, collections::BTreeSet, sync::Arc};
 use tonic::{Code, Status};
 
 /// Number of repositories that are read at once.
@@ -112,29 +112,55 @@ pub(super) fn target(state: &PoolState, name: &str) -> Result<Option<BackupTarge
     (!name.is_empty()).then(|| Ok(found(state.resolve_backup_target(name))?.id)).transpose()
 }
 
-/// Resolves a source to the pool state, or to a VM or volume that exists.
+/// Resolves a source to the pool state, or to a VM, volume or template that exists.
 pub(super) fn live_source(state: &PoolState, text: &str) -> Result<BackupSource, Status> {
     let (content, name) = reference::source(text);
-    let vm = found(state.resolve_vm(name)).map(|vm| BackupSource::Vm(vm.id));
-    let volume = found(state.resolve_volume(name)).map(|volume| BackupSource::Volume(volume.id));
-    let template = found(state.resolve_template(name)).map(|it| BackupSource::Template(it.id));
     match content {
-        Some(BackupContent::Template) => template,
         Some(BackupContent::Pool) => Ok(BackupSource::Pool),
-        Some(BackupContent::Vm) => vm,
-        Some(BackupContent::Volume) => volume,
+        Some(BackupContent::Vm) => Ok(BackupSource::Vm(found(state.resolve_vm(name))?.id)),
+        Some(BackupContent::Volume) => Ok(BackupSource::Volume(found(state.resolve_volume(name))?.id)),
+        Some(BackupContent::Template) => Ok(BackupSource::Template(found(state.resolve_template(name))?.id)),
         None => {
+            let namesakes = namesakes(state, name);
+            check_kind(name, namesakes.iter().map(|source| source.content()))?;
             let by_path = || {
                 state.backup_repositories.values().filter(|it| it.key.path == text).find_map(|it| it.source)
             };
-            vm.or_else(|status| volume.or(template).ok().or_else(by_path).ok_or(status))
+            let source = namesakes.first().copied().or_else(by_path);
+            source.map_or_else(|| Ok(BackupSource::Vm(found(state.resolve_vm(name))?.id)), Ok)
         }
     }
 }
 
-/// Returns the repositories of a source, which include those of earlier VMs of its name. Among the kinds of that
-/// name, the one that `backup run` would save comes first.
-fn matching(state: &PoolState, source: &str, target: Option<BackupTargetId>) -> Vec<BackupRepository> {
+/// Refuses a name without a kind if it means objects of several `kinds`.
+fn check_kind(name: &str, kinds: impl IntoIterator<Item = BackupContent>) -> Result<(), Status> {
+    let candidates: BTreeSet<_> = kinds.into_iter().map(|kind| format!("{}/{name}", kind.as_str())).collect();
+    if candidates.len() <= 1 {
+        return Ok(());
+    }
+    Err(ambiguous(name, "objects of several kinds have this name", candidates))
+}
+
+/// Returns the objects that have this name. A VM stands for its own disk, since its backups include that.
+fn namesakes(state: &PoolState, name: &str) -> Vec<BackupSource> {
+    let vm = state.resolve_vm(name).ok();
+    let is_disk =
+        |volume: VolumeId| vm.is_some_and(|vm| vm.spec.disks.iter().any(|disk| disk.volume == volume));
+    let volume = state.resolve_volume(name).ok().filter(|volume| !is_disk(volume.id));
+    let sources = [
+        vm.map(|vm| BackupSource::Vm(vm.id)),
+        volume.map(|volume| BackupSource::Volume(volume.id)),
+        state.resolve_template(name).ok().map(|template| BackupSource::Template(template.id)),
+    ];
+    sources.into_iter().flatten().collect()
+}
+
+/// Returns the repositories of a source, which include those of earlier VMs of its name.
+fn matching(
+    state: &PoolState,
+    source: &str,
+    target: Option<BackupTargetId>,
+) -> Result<Vec<BackupRepository>, Status> {
     let ((content, name), live) = (reference::source(source), live_source(state, source).ok());
     let is_meant = |it: &&BackupRepository| {
         let is_named = it.name == name && it.content != BackupContent::Pool;
@@ -142,13 +168,12 @@ fn matching(state: &PoolState, source: &str, target: Option<BackupTargetId>) -> 
             && content.is_none_or(|content| it.content == content)
             && (is_named || it.key.path == name || (live.is_some() && it.source == live))
     };
-    let mut all: Vec<_> = state.backup_repositories.values().filter(is_meant).cloned().collect();
-    let first = all
-        .iter()
-        .map(|it| it.content)
-        .min_by_key(|it| (Some(*it) != live.map(BackupSource::content), *it as u8));
-    all.retain(|it| Some(it.content) == first);
-    all
+    let all: Vec<_> = state.backup_repositories.values().filter(is_meant).cloned().collect();
+    if content.is_none() {
+        let existing = namesakes(state, name).into_iter().map(BackupSource::content);
+        check_kind(name, all.iter().map(|repository| repository.content).chain(existing))?;
+    }
+    Ok(all)
 }
 
 /// Returns the repositories of a source. The list is empty for an object that was never backed up by itself.
@@ -159,7 +184,7 @@ pub(super) async fn repositories(
 ) -> Result<Vec<BackupRepository>, Status> {
     let state = targets.context.fresh().await;
     let on = target(&state, on)?;
-    let known = matching(&state, source, on);
+    let known = matching(&state, source, on)?;
     if !known.is_empty() || live_source(&state, source).is_ok() {
         return Ok(known);
     }
@@ -169,15 +194,19 @@ pub(super) async fn repositories(
         .values()
         .filter(|it| it.foreign_owner.is_some() && on.is_none_or(|on| on == it.id));
     let scans = join_all(foreign.map(|target| targets.scan(target.id))).await;
-    let known = matching(&targets.context.consensus.local(), source, on);
+    let known = matching(&targets.context.consensus.local(), source, on)?;
     if known.is_empty() && DiskSearch::of(&targets.context.consensus.local(), source, &[]).is_none() {
-        return Err(scans.into_iter().find_map(Result::err).unwrap_or_else(|| no_backups(source)));
+        return Err(scans.into_iter().find_map(Result::err).unwrap_or_else(|| no_backups(&state, source)));
     }
     Ok(known)
 }
 
-pub(super) fn no_backups(source: &str) -> Status {
-    let remedy = "`poolctl backup list` shows what has backups of its own; for a disk, name its VM";
+pub(super) fn no_backups(state: &PoolState, source: &str) -> Status {
+    let (_, name) = reference::source(source);
+    let others = state.backup_repositories.values().map(|repository| repository.name.as_str());
+    let remedy = &did_you_mean(name, others.filter(|other| *other != name)).unwrap_or_else(|| {
+        "`poolctl backup list` shows what has backups of its own; for a disk, name its VM".to_owned()
+    });
     detailed(Code::NotFound, "BACKUP_NOT_FOUND", &format!("backups of {source}"), remedy, "there are none")
 }
 
@@ -222,7 +251,7 @@ pub(super) async fn catalogue(targets: &Targets, source: &str, on: &str) -> Resu
         }
     }
     if !is_known && dated.is_empty() && problems.is_empty() {
-        return Err(no_backups(source));
+        return Err(no_backups(&state, source));
     }
     dated.sort_by_key(|(order_ms, _)| Reverse(*order_ms));
     Ok(Catalogue { backups: dated.into_iter().map(|(_, found)| found).collect(), problems, unreadable })
@@ -233,27 +262,4 @@ pub(super) fn expected(state: &PoolState, before: &BackupRepository) -> Vec<Back
     let is_owned = state.backup_targets.get(&before.key.target).is_some_and(|it| it.foreign_owner.is_none());
     let now = state.backup_repositories.get(&before.key).filter(|_| is_owned);
     now.into_iter().flat_map(|now| &now.backups).copied().filter(|id| before.backups.contains(id)).collect()
-}
-
-/// Finds one backup. An older one never silently stands in for one that can't be read.
-pub(super) async fn backup(targets: &Targets, text: &str, on: &str) -> Result<Found, Status> {
-    let (source, selector) = Selector::parse(text)?;
-    let Catalogue { backups, problems, .. } = catalogue(targets, source, on).await?;
-    let best =
-        backups.into_iter().find(|it| selector.matches(it.backup.id, it.backup.description.created_ms));
-    let (object, list) =
-        (format!("backup {text}"), format!("`poolctl backup list {source}` shows the backups"));
-    match (best, problems.first()) {
-        (Some(best), None) => Ok(best),
-        (Some(best), Some(_)) if matches!(selector, Selector::Id(_)) => Ok(best),
-        (None, None) => {
-            Err(detailed(Code::NotFound, "BACKUP_NOT_FOUND", &object, &list, "there is no such backup"))
-        }
-        (best, Some(problem)) => {
-            let remedy = best.map_or(list, |best| {
-                format!("the newest one that can be read is {source}@{}", best.backup.id)
-            });
-            Err(detailed(Code::FailedPrecondition, "BACKUP_LIST_INCOMPLETE", &object, &remedy, problem))
-        }
-    }
 }

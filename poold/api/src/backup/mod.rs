@@ -8,6 +8,7 @@ pub mod plans;
 mod reference;
 mod restore;
 pub mod scheduler;
+mod selection;
 pub mod service;
 pub mod targets;
 

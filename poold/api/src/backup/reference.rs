@@ -7,13 +7,14 @@ use tonic::{Code, Status};
 
 /// Splits a source into the content that it asks for, if any, and a name or path.
 pub(super) fn source(text: &str) -> (Option<BackupContent>, &str) {
-    match text.split_once('/') {
+    let (content, name) = match text.split_once('/') {
         Some(("vm", name)) => (Some(BackupContent::Vm), name),
         Some(("volume", name)) => (Some(BackupContent::Volume), name),
         Some(("template", name)) => (Some(BackupContent::Template), name),
         Some(("pool", "")) => (Some(BackupContent::Pool), "pool"),
         _ => (None, text),
-    }
+    };
+    (content, proto::units::name::without_exact_mark(name))
 }
 
 /// Selects backups of a source.

@@ -5,7 +5,7 @@ use super::{
     lookup::{self, Catalogue},
     messages,
     reference::Selector,
-    restore,
+    restore, selection,
 };
 use crate::{
     rpc::pagination,
@@ -100,7 +100,7 @@ impl BackupApi {
             _ => lookup::repositories(&self.0, source, on).await?,
         };
         if repositories.is_empty() {
-            return Err(lookup::no_backups(if source.is_empty() { "the pool" } else { source }));
+            return Err(lookup::no_backups(&state, if source.is_empty() { "the pool" } else { source }));
         }
         for target in repositories.iter().map(|it| it.key.target).collect::<BTreeSet<_>>() {
             self.refresh_reach(target).await;
@@ -138,7 +138,7 @@ impl BackupApi {
                     return Ok((key, BackupWork::Delete { backups: vec![id] }));
                 }
             }
-            let found = lookup::backup(&self.0, text, on).await?.whole(text)?;
+            let found = selection::backup(&self.0, text, on).await?.whole(text)?;
             let id = found.backup.id;
             return if found.backup.pinned {
                 Err(pinned(id))
@@ -147,11 +147,16 @@ impl BackupApi {
             };
         };
         let repository = match &lookup::repositories(&self.0, source, on).await?[..] {
-            [] => return Err(lookup::no_backups(source)),
+            [] => return Err(lookup::no_backups(&self.0.context.consensus.local(), source)),
             [only] => only.clone(),
-            _ => {
-                let remedy = "name one by --target and its path, which `poolctl backup list -o wide` shows";
-                return Err(refused("BACKUP_AMBIGUOUS", "several repositories have this name", remedy));
+            several => {
+                let state = self.0.context.consensus.local();
+                let candidates = several.iter().map(|repository| {
+                    let RepositoryKey { target, path } = &repository.key;
+                    format!("`{path}@{which} --target {}`", state.backup_target_name(*target))
+                });
+                let remedy = format!("write {}", Vec::from_iter(candidates).join(" or "));
+                return Err(refused("BACKUP_AMBIGUOUS", "several repositories have this name", &remedy));
             }
         };
         let listing = self.0.list(&repository.key).await?;
@@ -236,7 +241,7 @@ impl BackupService for BackupApi {
 
     async fn show(&self, request: Request<v1::BackupRef>) -> Answer<v1::Backup> {
         require_user(&request)?;
-        let found = lookup::backup(&self.0, &request.get_ref().backup, &request.get_ref().target).await?;
+        let found = selection::backup(&self.0, &request.get_ref().backup, &request.get_ref().target).await?;
         let networks = found
             .manifest(&self.0)
             .await?
@@ -253,7 +258,7 @@ impl BackupService for BackupApi {
 
     async fn restore(&self, request: Request<v1::RestoreBackupRequest>) -> Answer<v1::RestoreBackupResponse> {
         let (principal, mut request) = (require_user(&request)?, request.into_inner());
-        let found = lookup::backup(&self.0, &request.backup, &request.target).await?;
+        let found = selection::backup(&self.0, &request.backup, &request.target).await?;
         let manifest = found.manifest(&self.0).await?;
         if let Some(disk) = &found.disk {
             request.disk.clone_from(&disk.folder);
@@ -291,7 +296,7 @@ impl BackupService for BackupApi {
     async fn test(&self, request: Request<v1::BackupRef>) -> Answer<v1::Task> {
         let (principal, request) = (require_user(&request)?, request.into_inner());
         let found =
-            lookup::backup(&self.0, &request.backup, &request.target).await?.whole(&request.backup)?;
+            selection::backup(&self.0, &request.backup, &request.target).await?.whole(&request.backup)?;
         let work = BackupWork::Test { backup: Some(found.backup.id) };
         self.start(&principal, request.meta, &found.repository.key, work).await.map(Response::new)
     }
@@ -299,13 +304,13 @@ impl BackupService for BackupApi {
     async fn pin(&self, request: Request<v1::PinBackupRequest>) -> Answer<v1::Backup> {
         require_user(&request)?;
         let v1::PinBackupRequest { backup: text, target, pinned, .. } = request.into_inner();
-        let found = lookup::backup(&self.0, &text, &target).await?;
+        let found = selection::backup(&self.0, &text, &target).await?;
         let (key, backup) = (&found.repository.key, found.backup.id);
         self.0
             .ask(key.target, &protocol::Request::Pin { repository: key.path.clone(), backup, pinned })
             .await?;
         let found =
-            lookup::backup(&self.0, &format!("{}@{backup}", Selector::parse(&text)?.0), &target).await?;
+            selection::backup(&self.0, &format!("{}@{backup}", Selector::parse(&text)?.0), &target).await?;
         Ok(Response::new(messages::backup(&self.0.context.consensus.local(), found)))
     }
 
@@ -336,7 +341,7 @@ impl BackupService for BackupApi {
         require_user(&request)?;
         let v1::BackupFilesRequest { backup, target, path, file_system, get } = request.into_inner();
         let object = format!("backup {backup}");
-        let chosen = lookup::backup(&self.0, &backup, &target).await?;
+        let chosen = selection::backup(&self.0, &backup, &target).await?;
         let follows_mounts = chosen.disk.is_none() && file_system.is_empty() && !path.is_empty();
         let mounts = if follows_mounts { chosen.manifest(&self.0).await?.mounts() } else { Vec::new() };
         let lookup::Found { repository, backup, disk, .. } = chosen;

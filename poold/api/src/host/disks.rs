@@ -120,7 +120,7 @@ impl DiskService for DiskApi {
         require_user(&request)?;
         let state = self.context.fresh().await;
         let host = &request.get_ref().host;
-        let host = if host.is_empty() { None } else { Some(views::found(state.find_host(host))?.id) };
+        let host = if host.is_empty() { None } else { Some(views::found(state.resolve_host(host))?.id) };
         let counts = state.replica_counts();
         let mut stores: Vec<_> =
             state.stores().filter(|store| host.is_none_or(|host| store.host.id == host)).collect();
@@ -141,7 +141,7 @@ impl DiskService for DiskApi {
     async fn show(&self, request: Request<DiskRef>) -> Result<Response<Disk>, Status> {
         require_user(&request)?;
         let state = self.context.fresh().await;
-        let disk = views::found(state.find_disk(&request.get_ref().r#ref))?.id();
+        let disk = views::found(state.resolve_disk(&request.get_ref().r#ref))?.id();
         Ok(Response::new(self.describe(&state, disk).await?))
     }
 

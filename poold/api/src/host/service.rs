@@ -496,7 +496,7 @@ impl HostService for HostApi {
     async fn plan_drain(&self, request: Request<v1::HostRef>) -> Result<Response<v1::DrainPlan>, Status> {
         require_user(&request)?;
         let state = self.consensus.fresh().await;
-        let host = views::found(state.find_host(&request.get_ref().r#ref))?;
+        let host = views::found(state.resolve_host(&request.get_ref().r#ref))?;
         Ok(Response::new(plans::drain(&state, &self.consensus.voters(), host)))
     }
 
@@ -506,7 +506,7 @@ impl HostService for HostApi {
     ) -> Result<Response<v1::StopPlan>, Status> {
         require_user(&request)?;
         let state = self.read().await?;
-        let ids = request.get_ref().hosts.iter().map(|name| Ok(views::found(state.find_host(name))?.id));
+        let ids = request.get_ref().hosts.iter().map(|name| Ok(views::found(state.resolve_host(name))?.id));
         let ids = Vec::from_iter(ids.collect::<Result<std::collections::BTreeSet<_>, Status>>()?);
         let obstacles = pool_state::shutdown::obstacles(&state, &self.consensus.voters(), &ids);
         let hosts = ids.iter().map(|id| state.host_name(*id)).collect();
@@ -531,7 +531,7 @@ impl HostService for HostApi {
         require_user(&request)?;
         let state = self.consensus.fresh().await;
         let host =
-            state.find_host(&request.get_ref().r#ref).map_err(|rejection| status::rejected(&rejection))?;
+            state.resolve_host(&request.get_ref().r#ref).map_err(|rejection| status::rejected(&rejection))?;
         let mut view = self.views.one(&state, host);
         add_own_reports(self.agents.as_ref(), std::slice::from_mut(&mut view)).await;
         Ok(Response::new(view))

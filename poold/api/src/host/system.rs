@@ -30,7 +30,7 @@ impl HostSystemApi {
     fn host(&self, request: &Request<HostRef>) -> Result<(HostId, String), Status> {
         require_user(request)?;
         let state = self.context.consensus.local();
-        views::found(state.find_host(&request.get_ref().r#ref)).map(|host| (host.id, host.name.clone()))
+        views::found(state.resolve_host(&request.get_ref().r#ref)).map(|host| (host.id, host.name.clone()))
     }
 
     /// Makes a call on another host. Its failure is not `Unavailable`, which would make the client try every host.

@@ -44,12 +44,12 @@ impl TimeSeriesApi {
 fn subject(state: &PoolState, object: &str) -> Result<(u64, Vec<HostId>, String), Status> {
     match object.split_once(' ') {
         Some(("vm", name)) => {
-            let vm = found(state.find_vm(name))?;
+            let vm = found(state.resolve_vm(name))?;
             let members = state.members().filter(|host| !host.is_witness()).map(|host| host.id);
             Ok((vm.id.0, members.collect(), format!("vm {}", vm.name)))
         }
         Some(("host", name)) => {
-            let host = found(state.find_host(name))?;
+            let host = found(state.resolve_host(name))?;
             Ok((0, vec![host.id], format!("host {}", host.name)))
         }
         _ => Err(detailed(

@@ -36,7 +36,7 @@ fn view(state: &PoolState, set: &RuleSet) -> v1::Firewall {
 }
 
 fn answer(state: &PoolState, name: &str) -> Result<Response<v1::Firewall>, Status> {
-    Ok(Response::new(view(state, found(state.rule_set(name))?)))
+    Ok(Response::new(view(state, found(state.resolve_rule_set(name))?)))
 }
 
 fn invalid(error: SyntaxError) -> Status {
@@ -92,7 +92,7 @@ impl FirewallService for FirewallApi {
     async fn set(&self, request: Request<v1::SetFirewallRequest>) -> Result<Response<v1::Firewall>, Status> {
         let (principal, request) = (require_user(&request)?, request.into_inner());
         let change = RuleSetChange {
-            name: found(self.0.read().await?.rule_set(&request.name))?.name.clone(),
+            name: found(self.0.read().await?.resolve_rule_set(&request.name))?.name.clone(),
             inbound: request.inbound.map(|it| rules(Direction::In, &it.rules)).transpose()?,
             outbound: request.outbound.map(|it| rules(Direction::Out, &it.rules)).transpose()?,
             selector: request.selector.as_deref().map(selector).transpose()?,
@@ -109,9 +109,10 @@ impl FirewallService for FirewallApi {
         let (principal, v1::DeleteFirewallRequest { meta, name }) =
             (require_user(&request)?, request.into_inner());
         let before = self.0.read().await?;
-        let Some(set) = to_delete(&before, meta.as_ref(), before.rule_set(&name))? else {
+        let Some(set) = to_delete(&before, meta.as_ref(), before.resolve_rule_set(&name))? else {
             return Ok(Response::new(v1::Firewall { name, ..Default::default() }));
         };
+        let name = set.name.clone();
         self.0.change(&principal, meta, FirewallCommand::DeleteRuleSet { name }.into()).await?;
         Ok(Response::new(view(&before, set)))
     }
@@ -124,7 +125,7 @@ impl FirewallService for FirewallApi {
         let (state, request) = (self.0.fresh().await, request.into_inner());
         let endpoints = |text: &str| match text.parse() {
             Ok(ip) => Ok(Endpoint::of_address(&state, ip)),
-            Err(_) => found(state.find_vm(text)).map(Endpoint::of_vm),
+            Err(_) => found(state.resolve_vm(text)).map(Endpoint::of_vm),
         };
         let (protocol, port) = match request.service.parse().map_err(invalid)? {
             Service { protocol: Some(protocol), ports: Some(ports) } if ports.first == ports.last => {

@@ -327,7 +327,7 @@ impl NetworkService for NetworkApi {
     async fn show(&self, request: Request<NetworkRef>) -> Result<Response<v1::Network>, Status> {
         require_user(&request)?;
         let state = self.context.fresh().await;
-        let found = views::found(state.find_network(&request.get_ref().r#ref))?;
+        let found = views::found(state.resolve_network(&request.get_ref().r#ref))?;
         Ok(Response::new(network(&state, found)))
     }
 

@@ -125,7 +125,7 @@ impl GroupService for GroupApi {
     async fn show(&self, request: Request<GroupRef>) -> Result<Response<Group>, Status> {
         require_user(&request)?;
         let state = self.context.fresh().await;
-        let group = views::found(state.find_group(&request.get_ref().r#ref))?;
+        let group = views::found(state.resolve_group(&request.get_ref().r#ref))?;
         Ok(Response::new(views::group(&state, group)))
     }
 

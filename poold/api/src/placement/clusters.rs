@@ -85,7 +85,7 @@ impl ClusterService for ClusterApi {
     async fn show(&self, request: Request<ClusterRef>) -> Result<Response<Cluster>, Status> {
         require_user(&request)?;
         let state = self.context.fresh().await;
-        let cluster = views::found(state.find_cluster(&request.get_ref().r#ref))?;
+        let cluster = views::found(state.resolve_cluster(&request.get_ref().r#ref))?;
         Ok(Response::new(view(&state, cluster)))
     }
 

@@ -267,7 +267,7 @@ impl TemplateService for TemplateApi {
         let state = self.context.fresh().await;
         let text = &request.get_ref().r#ref;
         if !text.contains('@') {
-            return Ok(Response::new(view(&state, views::found(state.find_template(text))?)));
+            return Ok(Response::new(view(&state, views::found(state.resolve_template(text))?)));
         }
         // For a reference of the form `NAME@VERSION`, show only that version of the template. `delete` accepts the same
         // syntax.

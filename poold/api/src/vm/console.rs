@@ -134,7 +134,7 @@ impl ConsoleService for ConsoleApi {
     async fn log(&self, request: Request<VmRef>) -> Result<Response<ConsoleLogResponse>, Status> {
         require_user(&request)?;
         let state = self.context.fresh().await;
-        let vm = views::found(state.find_vm(&request.get_ref().r#ref))?.id;
+        let vm = views::found(state.resolve_vm(&request.get_ref().r#ref))?.id;
         if let Err(stopped) = console_host(&state, vm) {
             return self.saved_output(&state, vm).await.map(Response::new).ok_or(stopped);
         }
@@ -145,7 +145,7 @@ impl ConsoleService for ConsoleApi {
     async fn previous(&self, request: Request<VmRef>) -> Result<Response<ConsoleLogResponse>, Status> {
         require_user(&request)?;
         let state = self.context.fresh().await;
-        let vm = views::found(state.find_vm(&request.get_ref().r#ref))?;
+        let vm = views::found(state.resolve_vm(&request.get_ref().r#ref))?;
         let none = || {
             let name = &vm.name;
             Status::failed_precondition(format!("no host has output of vm {name} from before its last start"))
@@ -156,7 +156,7 @@ impl ConsoleService for ConsoleApi {
     async fn follow(&self, request: Request<VmRef>) -> Result<Response<Self::FollowStream>, Status> {
         require_user(&request)?;
         let state = self.context.fresh().await;
-        let vm = views::found(state.find_vm(&request.get_ref().r#ref))?.id;
+        let vm = views::found(state.resolve_vm(&request.get_ref().r#ref))?.id;
         console_host(&state, vm)?;
         let (sender, receiver) = mpsc::channel(QUEUED_CHUNKS);
         tokio::spawn(follow(self.context.clone(), self.agents.clone(), vm, sender));

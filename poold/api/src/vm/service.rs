@@ -379,7 +379,7 @@ impl VmService for VmApi {
     async fn show(&self, request: Request<VmRef>) -> Result<Response<Vm>, Status> {
         require_user(&request)?;
         let state = self.context.fresh().await;
-        let vm = views::found(state.find_vm(&request.get_ref().r#ref))?;
+        let vm = views::found(state.resolve_vm(&request.get_ref().r#ref))?;
         let mut message = views::vm(&state, vm);
         guest_info::add_all(&self.agents, vm, &mut message).await;
         Ok(Response::new(message))
@@ -388,14 +388,14 @@ impl VmService for VmApi {
     async fn explain(&self, request: Request<VmRef>) -> Result<Response<VmExplanation>, Status> {
         require_user(&request)?;
         let state = self.context.fresh().await;
-        let vm = views::found(state.find_vm(&request.get_ref().r#ref))?;
+        let vm = views::found(state.resolve_vm(&request.get_ref().r#ref))?;
         Ok(Response::new(views::explanation(&state, vm)))
     }
 
     async fn stats(&self, request: Request<VmRef>) -> Result<Response<VmStats>, Status> {
         require_user(&request)?;
         let state = self.context.fresh().await;
-        let vm = views::found(state.find_vm(&request.get_ref().r#ref))?;
+        let vm = views::found(state.resolve_vm(&request.get_ref().r#ref))?;
         let host = vm.placement.ok_or_else(|| rejected(&state.without_host(vm)))?;
         let machine = self.agents.vm_stats(host, vm.id).await?;
         Ok(Response::new(stats::of_vm(&state, vm, host, machine)))
@@ -423,7 +423,7 @@ impl VmService for VmApi {
         let state = self.context.fresh().await;
         let vm = match request.get_ref().vm.as_str() {
             "" => None,
-            name => Some(views::found(state.find_vm(name))?.id),
+            name => Some(views::found(state.resolve_vm(name))?.id),
         };
         let (revision, snapshots) = (state.revision, snapshots::list(&state, vm));
         pagination::answer(
@@ -474,7 +474,7 @@ impl VmService for VmApi {
     async fn r#where(&self, request: Request<VmRef>) -> Result<Response<Vm>, Status> {
         require_user(&request)?;
         let state = self.context.read().await?;
-        Ok(Response::new(views::vm(&state, views::found(state.find_vm(&request.get_ref().r#ref))?)))
+        Ok(Response::new(views::vm(&state, views::found(state.resolve_vm(&request.get_ref().r#ref))?)))
     }
 }
 

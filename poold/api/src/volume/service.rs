@@ -123,7 +123,7 @@ impl VolumeService for VolumeApi {
     async fn show(&self, request: Request<VolumeRef>) -> Result<Response<Volume>, Status> {
         require_user(&request)?;
         let state = self.context.fresh().await;
-        let volume = views::found(state.find_volume(&request.get_ref().r#ref))?;
+        let volume = views::found(state.resolve_volume(&request.get_ref().r#ref))?;
         let held = poold_host::backup::held_bytes(&self.copies, &state, volume.id);
         let (facts, backup_held_bytes) = tokio::join!(self.facts(&state, std::iter::once(volume)), held);
         Ok(Response::new(Volume { backup_held_bytes, ..progress::volume(&state, volume, &facts) }))
@@ -209,7 +209,7 @@ impl VolumeService for VolumeApi {
     async fn explain(&self, request: Request<VolumeRef>) -> Result<Response<v1::VolumeExplanation>, Status> {
         require_user(&request)?;
         let state = self.context.fresh().await;
-        let volume = views::found(state.find_volume(&request.get_ref().r#ref))?;
+        let volume = views::found(state.resolve_volume(&request.get_ref().r#ref))?;
         let facts = self.facts(&state, std::iter::once(volume)).await;
         Ok(Response::new(progress::explanation(&state, volume, &facts, pool_ms())))
     }

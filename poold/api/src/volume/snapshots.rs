@@ -89,7 +89,7 @@ impl SnapshotService for SnapshotApi {
         let state = self.context.fresh().await;
         let volume = match request.get_ref().volume.as_str() {
             "" => None,
-            name => Some(views::found(state.find_volume(name))?.id),
+            name => Some(views::found(state.resolve_volume(name))?.id),
         };
         let is_meant = |snapshot: &&pool_state::state::Snapshot| {
             volume.is_none_or(|id| snapshot.volume == id)
@@ -108,7 +108,7 @@ impl SnapshotService for SnapshotApi {
     async fn show(&self, request: Request<SnapshotRef>) -> Result<Response<Snapshot>, Status> {
         require_user(&request)?;
         let state = self.context.fresh().await;
-        let snapshot = views::found(state.find_snapshot(&request.get_ref().r#ref))?;
+        let snapshot = views::found(state.resolve_snapshot(&request.get_ref().r#ref))?;
         Ok(Response::new(views::snapshot(&state, snapshot)))
     }
 

@@ -2,9 +2,14 @@
 
 use crate::views::{self, found};
 use pool_state::{Outcome, PoolState, command::VolumeCommand, scope::HIDDEN};
-use poold_core::{auth::require_user, context::NodeContext, status::detailed};
+use poold_core::{
+    auth::require_user,
+    context::NodeContext,
+    status::{ambiguous, detailed},
+};
 use proto::{
     VolumeId,
+    units::{name::without_exact_mark, suggestions},
     v1::{DeleteVolumeRequest, TrashedVolume, UntrashVolumeRequest, Volume},
 };
 use tonic::{Code, Request, Status};
@@ -40,20 +45,25 @@ pub(super) fn list(state: &PoolState) -> Vec<TrashedVolume> {
 }
 
 fn find(state: &PoolState, text: &str) -> Result<TrashedVolume, Status> {
-    let mut matches = list(state);
-    matches.retain(|it| it.name == text || text.parse().ok() == Some(VolumeId(it.id)));
-    let (code, reason, cause) = match matches.len() {
-        1 => return Ok(matches.remove(0)),
-        0 => (Code::NotFound, "VOLUME_NOT_FOUND", "it is not in the trash"),
-        _ => (Code::InvalidArgument, "AMBIGUOUS_REFERENCE", "several volumes in the trash had this name"),
-    };
-    Err(detailed(
-        code,
-        reason,
-        &format!("volume {text:.64}"),
-        "use an ID from `poolctl volume trash list`",
-        cause,
-    ))
+    let text = without_exact_mark(text);
+    let all = list(state);
+    let matches: Vec<_> = all
+        .iter()
+        .filter(|volume| volume.name == text || text.parse().ok() == Some(VolumeId(volume.id)))
+        .collect();
+    let object = format!("volume {text:.64}");
+    match matches[..] {
+        [only] => Ok(only.clone()),
+        [] => {
+            let remedy = suggestions::did_you_mean(text, all.iter().map(|volume| volume.name.as_str()))
+                .unwrap_or_else(|| "see `poolctl volume trash list`".to_owned());
+            Err(detailed(Code::NotFound, "VOLUME_NOT_FOUND", &object, &remedy, "it is not in the trash"))
+        }
+        _ => {
+            let ids = matches.iter().map(|volume| VolumeId(volume.id).to_string());
+            Err(ambiguous(&object, "several volumes in the trash had this name", ids))
+        }
+    }
 }
 
 pub(super) async fn restore(

@@ -100,7 +100,7 @@ pub async fn import(
     let state = context.read().await?;
     let hosts = match host.as_str() {
         "" => hosts_with_qemu(&state).collect(),
-        host => vec![found(state.find_host(host))?],
+        host => vec![found(state.resolve_host(host))?],
     };
     let AgentFirmware { blake3, size_bytes, holders, uefi, secure_boot, warnings } =
         collect_best(context, &hosts, AgentFirmwareRequest { variables }).await?;

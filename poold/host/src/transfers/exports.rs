@@ -282,11 +282,11 @@ pub(super) struct ReadSource {
 
 impl ReadSource {
     fn of(state: &PoolState, request: &ExportVolumeRequest) -> Result<Self, Status> {
-        let volume = found(state.find_volume(&request.volume))?;
+        let volume = found(state.resolve_volume(&request.volume))?;
         let snapshot = |name: &str| match name {
             "" => Ok(None),
             name => {
-                let snapshot = found(state.find_snapshot(&format!("{}@{name}", volume.name)))?;
+                let snapshot = found(state.resolve_snapshot(&format!("{}@{name}", volume.name)))?;
                 match snapshot.taken_at() {
                     Some(_) => Ok(Some(snapshot.id)),
                     None => found(Err(state.not_ready(snapshot))),

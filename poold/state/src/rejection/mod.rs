@@ -87,7 +87,7 @@ pub enum Rejection {
     #[error("`{text}` matches several objects: {kind} {}", matches.join(", "))]
     Ambiguous {
         kind: ObjectKind,
-        /// The ambiguous name or prefix that was looked up.
+        /// The ambiguous name that was looked up.
         text: String,
         /// Names of the first few objects that match the reference.
         matches: Vec<String>,

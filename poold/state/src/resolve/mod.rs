@@ -1,12 +1,8 @@
 //! Resolves the names and ids that operators type to objects.
 //!
-//! ```text
-//!  a change or deletion        ─▶ resolve_…: only a complete, unambiguous name or id
-//!  a read-only command         ─▶ find_…:    also an unambiguous prefix
-//! ```
-//! Changes require the full name, because a prefix could be the name of a deleted object and must not match another. An
-//! unknown or ambiguous reference is rejected with suggestions ([`Unresolved`]). References are resolved in the API,
-//! before anything is proposed.
+//! A reference is a complete name or id, with an optional leading `=`. A prefix never matches: it could be the name of a
+//! deleted object. An unknown or ambiguous reference is rejected with suggestions ([`Unresolved`]). References are resolved
+//! in the API, before anything is proposed.
 
 mod suggestions;
 #[cfg(test)]
@@ -15,13 +11,14 @@ mod tests;
 use crate::rejection::{ObjectKind, Rejection, RejectionClass};
 use crate::scope::HIDDEN;
 use crate::state::{
-    BackupPlan, BackupTarget, Cluster, DEFAULT_CLUSTER, Group, Host, Image, Network, PoolState, Snapshot,
-    Store, Table, Template, TemplateVersion, User, Vm, VmSnapshot, Volume,
+    BackupPlan, BackupTarget, Channel, Cluster, DEFAULT_CLUSTER, Group, Host, Image, Network, PoolState,
+    RuleSet, Snapshot, Store, Table, Template, TemplateVersion, User, Vm, VmSnapshot, Volume,
 };
 use std::fmt;
-
-/// Maximum number of objects listed in an error message.
-const NAMES_SHOWN: usize = 4;
+use types::units::{
+    name::without_exact_mark,
+    suggestions::{NAMES_SHOWN, list},
+};
 
 /// Maximum number of characters of a reference that an error message quotes; valid names are shorter.
 const TEXT_SHOWN: usize = 128;
@@ -96,15 +93,6 @@ impl From<Unresolved> for Rejection {
     }
 }
 
-/// Whether a typed reference must be an object's full name or id, or may be a prefix of it.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum MatchMode {
-    /// The input must be an object's full name or id.
-    Exact,
-    /// A unique prefix of an object's name or ID also matches.
-    Prefix,
-}
-
 /// A pool object against whose name and ID a user's reference is matched.
 struct Candidate<'a, V> {
     id: String,
@@ -112,35 +100,27 @@ struct Candidate<'a, V> {
     value: &'a V,
 }
 
-/// Defines the methods that look up one kind of object by name or id: `resolve_*` (exact) and `find_*` (by prefix).
+/// Defines the method that looks up one kind of object by name or id.
 macro_rules! references {
-    ($resolve:ident, $find:ident, $kind:ident, $table:ident, $type:ty) => {
-        #[doc = concat!("Returns the ", stringify!($kind), " with exactly this name or id. Changes use this.")]
+    ($resolve:ident, $kind:ident, $table:ident, $type:ty) => {
+        #[doc = concat!("Returns the ", stringify!($kind), " with this name or id.")]
         ///
         /// # Errors
         /// Fails if no object or several objects have this name or id.
         pub fn $resolve(&self, text: &str) -> Result<&$type, Unresolved> {
-            choose(ObjectKind::$kind, text, &named(&self.$table, |it| &it.name), MatchMode::Exact)
-        }
-
-        #[doc = concat!("Returns the ", stringify!($kind), " whose name or id starts with `text`. Reads use this.")]
-        ///
-        /// # Errors
-        /// Fails if no object or several objects match.
-        pub fn $find(&self, text: &str) -> Result<&$type, Unresolved> {
-            choose(ObjectKind::$kind, text, &named(&self.$table, |it| &it.name), MatchMode::Prefix)
+            choose(ObjectKind::$kind, text, &named(&self.$table, |it| &it.name))
         }
     };
 }
 
 impl PoolState {
-    references!(resolve_vm, find_vm, Vm, vms, Vm);
-    references!(resolve_image, find_image, Image, images, Image);
-    references!(resolve_group, find_group, Group, groups, Group);
-    references!(resolve_network, find_network, Network, networks, Network);
-    references!(resolve_template, find_template, Template, templates, Template);
-    references!(resolve_backup_target, find_backup_target, BackupTarget, backup_targets, BackupTarget);
-    references!(resolve_backup_plan, find_backup_plan, BackupPlan, backup_plans, BackupPlan);
+    references!(resolve_vm, Vm, vms, Vm);
+    references!(resolve_image, Image, images, Image);
+    references!(resolve_group, Group, groups, Group);
+    references!(resolve_network, Network, networks, Network);
+    references!(resolve_template, Template, templates, Template);
+    references!(resolve_backup_target, BackupTarget, backup_targets, BackupTarget);
+    references!(resolve_backup_plan, BackupPlan, backup_plans, BackupPlan);
 
     /// Resolves the template version for new VMs: `debian-12` is the newest version, and `debian-12@3` is version 3.
     ///
@@ -155,7 +135,7 @@ impl PoolState {
         let version = number.parse().ok().and_then(|number| template.version(number));
         let version = version.ok_or_else(|| {
             let numbers = template.versions.iter().map(|version| format!("{name}@{}", version.number));
-            let numbers = suggestions::list(numbers.collect(), template.versions.len(), "or");
+            let numbers = list(numbers.collect(), template.versions.len(), "or");
             Unresolved::from(Rejection::NotFound {
                 kind: ObjectKind::Template,
                 text: suggestions::shown(text),
@@ -165,23 +145,12 @@ impl PoolState {
         Ok((template, version))
     }
 
-    /// Resolves a host by its exact name or id, for changing it. Removed hosts are not found by name.
+    /// Resolves a host by its name or id. Removed hosts are not found by name.
     ///
     /// # Errors
     /// Fails if the host does not exist or was removed.
     pub fn resolve_host(&self, text: &str) -> Result<&Host, Unresolved> {
-        self.host_of(text, MatchMode::Exact)
-    }
-
-    /// Finds a host by its name, its id or a unique prefix of either, for showing it.
-    ///
-    /// # Errors
-    /// Fails if no host or several hosts match.
-    pub fn find_host(&self, text: &str) -> Result<&Host, Unresolved> {
-        self.host_of(text, MatchMode::Prefix)
-    }
-
-    fn host_of(&self, text: &str, needed: MatchMode) -> Result<&Host, Unresolved> {
+        let text = without_exact_mark(text);
         if let Some(host) = text.parse().ok().and_then(|id| self.hosts.get(&id))
             && !host.is_member()
         {
@@ -191,54 +160,29 @@ impl PoolState {
             .members()
             .map(|host| Candidate { id: host.id.to_string(), name: &host.name, value: host })
             .collect();
-        choose(ObjectKind::Host, text, &hosts, needed)
+        choose(ObjectKind::Host, text, &hosts)
     }
 
-    /// Resolves a block store by its exact name (`h1:/mnt/ssd2`, or `h1` for a host's first store) or id, for changing
-    /// it.
+    /// Resolves a block store by its name (`h1:/mnt/ssd2`, or `h1` for a host's first store) or id.
     ///
     /// # Errors
     /// Fails if the store does not exist.
     pub fn resolve_disk(&self, text: &str) -> Result<Store<'_>, Unresolved> {
-        self.disk_of(text, MatchMode::Exact)
-    }
-
-    /// Finds a block store by its name, its id or a unique prefix of either, for showing it.
-    ///
-    /// # Errors
-    /// Fails if no store or several stores match.
-    pub fn find_disk(&self, text: &str) -> Result<Store<'_>, Unresolved> {
-        self.disk_of(text, MatchMode::Prefix)
-    }
-
-    fn disk_of(&self, text: &str, needed: MatchMode) -> Result<Store<'_>, Unresolved> {
         let stores: Vec<(Store<'_>, String)> = self.stores().map(|store| (store, store.name())).collect();
         let stores: Vec<_> = stores
             .iter()
             .map(|(store, name)| Candidate { id: store.id().to_string(), name, value: store })
             .collect();
-        choose(ObjectKind::Disk, text, &stores, needed).copied()
+        choose(ObjectKind::Disk, text, &stores).copied()
     }
 
-    /// Resolves a volume by its exact name or id, for changing it.
+    /// Resolves a volume by its name or id.
     ///
     /// # Errors
     /// Fails if the volume does not exist.
     pub fn resolve_volume(&self, text: &str) -> Result<&Volume, Unresolved> {
-        self.volume_of(text, MatchMode::Exact)
-    }
-
-    /// Finds a volume by its name, its id or a unique prefix of either, for showing it.
-    ///
-    /// # Errors
-    /// Fails if no volume or several volumes match.
-    pub fn find_volume(&self, text: &str) -> Result<&Volume, Unresolved> {
-        self.volume_of(text, MatchMode::Prefix)
-    }
-
-    fn volume_of(&self, text: &str, needed: MatchMode) -> Result<&Volume, Unresolved> {
         let listed = named(&self.volumes, |it| if it.trashed.is_some() { HIDDEN } else { &it.name });
-        let found = choose(ObjectKind::Volume, text, &listed, needed);
+        let found = choose(ObjectKind::Volume, text, &listed);
         found.map_err(|unresolved| match text.split_once('@') {
             Some((volume, _)) => unresolved
                 .with_message(format!("`{}` is a snapshot's name, not a volume's", suggestions::shown(text)))
@@ -252,29 +196,18 @@ impl PoolState {
         })
     }
 
-    /// Resolves a snapshot for changing or using it: by its id, by `VOLUME@NAME`, or by its name if that is unique in
+    /// Resolves a snapshot by its id, by `VOLUME@NAME`, or by its name if that is unique in
     /// the pool.
     ///
     /// # Errors
     /// Fails if no snapshot or several snapshots match.
     pub fn resolve_snapshot(&self, text: &str) -> Result<&Snapshot, Unresolved> {
-        self.snapshot_of(text, MatchMode::Exact)
-    }
-
-    /// Finds a snapshot for showing it; prefixes of the volume's and the snapshot's name are accepted.
-    ///
-    /// # Errors
-    /// Fails if no snapshot or several snapshots match.
-    pub fn find_snapshot(&self, text: &str) -> Result<&Snapshot, Unresolved> {
-        self.snapshot_of(text, MatchMode::Prefix)
-    }
-
-    fn snapshot_of(&self, text: &str, needed: MatchMode) -> Result<&Snapshot, Unresolved> {
+        let text = without_exact_mark(text);
         let snapshots = named(&self.snapshots, |snapshot: &Snapshot| snapshot.name.as_str());
         if let Some((volume, name)) = text.split_once('@') {
-            let volume = self.volume_of(volume, needed)?;
+            let volume = self.resolve_volume(volume)?;
             let own: Vec<_> = snapshots.into_iter().filter(|it| it.value.volume == volume.id).collect();
-            let found = choose(ObjectKind::Snapshot, name, &own, needed);
+            let found = choose(ObjectKind::Snapshot, name, &own);
             return found.map_err(|unresolved| of_volume(unresolved, volume, name));
         }
         // Template snapshots all have the same generated name, so they match only by id.
@@ -286,7 +219,7 @@ impl PoolState {
         if namesakes.len() > 1 {
             return Err(self.of_several_volumes(text, &namesakes));
         }
-        let found = choose(ObjectKind::Snapshot, text, &snapshots, needed);
+        let found = choose(ObjectKind::Snapshot, text, &snapshots);
         found.map_err(|unresolved| match self.resolve_volume(text) {
             Ok(volume) if unresolved.class() == RejectionClass::NotFound => {
                 let latest = self.snapshots_of(volume.id).filter(|it| !it.purpose.is_held()).last();
@@ -299,25 +232,27 @@ impl PoolState {
         })
     }
 
-    /// Resolves a VM snapshot by `VM@NAME` or by its id, for changing or using it.
+    /// Resolves a VM snapshot by `VM@NAME` or by its id.
     ///
     /// # Errors
     /// Fails if the snapshot does not exist.
     pub fn resolve_vm_snapshot(&self, text: &str) -> Result<&VmSnapshot, Unresolved> {
-        let list = |vm: &str| format!("see `poolctl vm snapshots{vm}`, and write VM@SNAPSHOT");
+        let text = without_exact_mark(text);
+        let see_list = |vm: &str| format!("see `poolctl vm snapshots{vm}`, and write VM@SNAPSHOT");
         let Some((vm, name)) = text.split_once('@') else {
             let found =
                 text.parse().ok().and_then(|id| self.vm_snapshots.get(&id)).filter(|it| it.name != HIDDEN);
             let text = suggestions::shown(text);
             let none = Rejection::NotFound { kind: ObjectKind::Snapshot, text };
-            return found.ok_or_else(|| Unresolved::from(none).with_remedy(list("")));
+            return found.ok_or_else(|| Unresolved::from(none).with_remedy(see_list("")));
         };
         let vm = self.resolve_vm(vm)?;
         let mut own = named(&self.vm_snapshots, |it: &VmSnapshot| it.name.as_str());
         own.retain(|it| it.value.vm == vm.id);
-        choose(ObjectKind::Snapshot, name, &own, MatchMode::Exact).map_err(|unresolved| {
+        choose(ObjectKind::Snapshot, name, &own).map_err(|unresolved| {
             let message = format!("vm {} has no snapshot `{}`", vm.name, suggestions::shown(name));
-            unresolved.with_message(message).with_remedy(list(&format!(" {}", vm.name)))
+            let remedy = unresolved.0.remedy.clone().unwrap_or_else(|| see_list(&format!(" {}", vm.name)));
+            unresolved.with_message(message).with_remedy(remedy)
         })
     }
 
@@ -327,7 +262,7 @@ impl PoolState {
         let volume = |snapshot: &&Snapshot| {
             self.volumes.get(&snapshot.volume).map(|volume| volume.name.clone()).unwrap_or_default()
         };
-        let volumes = suggestions::list(shown().map(volume).collect(), namesakes.len(), "and");
+        let volumes = list(shown().map(volume).collect(), namesakes.len(), "and");
         let matches: Vec<String> = shown().map(|snapshot| self.snapshot_name(snapshot.id)).collect();
         let remedy = format!("write {}", matches[0]);
         let rejection = Rejection::Ambiguous { kind: ObjectKind::Snapshot, text: text.to_owned(), matches };
@@ -336,28 +271,32 @@ impl PoolState {
             .with_remedy(remedy)
     }
 
-    /// Resolves a cluster by its exact name or id, for changing it. Returns `None` for the default cluster.
+    /// Resolves a cluster by its name or id. Returns `None` for the default cluster.
     ///
     /// # Errors
     /// Fails if the cluster does not exist.
     pub fn resolve_cluster(&self, text: &str) -> Result<Option<&Cluster>, Unresolved> {
-        self.cluster_of(text, MatchMode::Exact)
-    }
-
-    /// Finds a cluster by its name, its id or a unique prefix of either, for showing it. Returns `None` for the default
-    /// cluster.
-    ///
-    /// # Errors
-    /// Fails if no cluster or several clusters match.
-    pub fn find_cluster(&self, text: &str) -> Result<Option<&Cluster>, Unresolved> {
-        self.cluster_of(text, MatchMode::Prefix)
-    }
-
-    fn cluster_of(&self, text: &str, needed: MatchMode) -> Result<Option<&Cluster>, Unresolved> {
+        let text = without_exact_mark(text);
         if text == DEFAULT_CLUSTER {
             return Ok(None);
         }
-        choose(ObjectKind::Cluster, text, &named(&self.clusters, |it| &it.name), needed).map(Some)
+        choose(ObjectKind::Cluster, text, &named(&self.clusters, |it| &it.name)).map(Some)
+    }
+
+    /// Resolves a firewall rule set by its name.
+    ///
+    /// # Errors
+    /// Fails if the rule set does not exist.
+    pub fn resolve_rule_set(&self, text: &str) -> Result<&RuleSet, Unresolved> {
+        choose(ObjectKind::Firewall, text, &by_name(&self.rule_sets))
+    }
+
+    /// Resolves a notification channel by its name.
+    ///
+    /// # Errors
+    /// Fails if the channel does not exist.
+    pub fn resolve_channel(&self, text: &str) -> Result<&Channel, Unresolved> {
+        choose(ObjectKind::Channel, text, &by_name(&self.channels))
     }
 
     /// Resolves a user by exact name, ignoring deleted users.
@@ -368,7 +307,7 @@ impl PoolState {
         let users = self.present_users();
         let named: Vec<_> =
             users.iter().map(|user| Candidate { id: String::new(), name: &user.name, value: user }).collect();
-        choose(ObjectKind::User, text, &named, MatchMode::Exact).cloned()
+        choose(ObjectKind::User, text, &named).cloned()
     }
 }
 
@@ -394,35 +333,26 @@ fn named<'a, K: Ord + Clone + fmt::Display, V: Clone>(
         .collect()
 }
 
-/// Selects the candidate that `text` refers to. An exact match wins over prefixes. If one object's name is another's
-/// id, the reference is ambiguous. A leading `=` rules out prefixes.
-fn choose<'a, V>(
-    kind: ObjectKind,
-    text: &str,
-    candidates: &[Candidate<'a, V>],
-    needed: MatchMode,
-) -> Result<&'a V, Unresolved> {
-    let (text, needed) = text.strip_prefix('=').map_or((text, needed), |exact| (exact, MatchMode::Exact));
-    let is_whole = |it: &&Candidate<'a, V>| !text.is_empty() && (it.name == text || it.id == text);
-    let begins = |it: &&Candidate<'a, V>| {
-        needed == MatchMode::Prefix
-            && !text.is_empty()
-            && (it.name.starts_with(text) || it.id.starts_with(text))
-    };
-    let mut fitting: Vec<_> = candidates.iter().filter(is_whole).collect();
-    if fitting.is_empty() {
-        fitting = candidates.iter().filter(begins).collect();
-    }
+/// Returns the objects of a table whose keys are their names, and which have no ids.
+fn by_name<V: Clone>(table: &Table<String, V>) -> Vec<Candidate<'_, V>> {
+    table.iter().map(|(name, value)| Candidate { id: String::new(), name, value }).collect()
+}
+
+/// Selects the candidate that `text` refers to. If one object's name is another's id, the reference is ambiguous.
+fn choose<'a, V>(kind: ObjectKind, text: &str, candidates: &[Candidate<'a, V>]) -> Result<&'a V, Unresolved> {
+    let text = without_exact_mark(text);
+    let is_meant = |it: &&Candidate<'a, V>| !text.is_empty() && (it.name == text || it.id == text);
+    let fitting: Vec<_> = candidates.iter().filter(is_meant).collect();
     match fitting.as_slice() {
         [only] => Ok(only.value),
-        [] => Err(suggestions::not_found(kind, text, candidates)),
+        [] => Err(suggestions::not_found(kind, text, candidates.iter().map(|candidate| candidate.name))),
         several => {
             // In the list of matches, show an object's ID if its name is exactly the ambiguous text that the user
             // typed.
             let word =
                 |it: &&Candidate<'a, V>| if it.name == text { it.id.clone() } else { it.name.to_owned() };
             let matches: Vec<String> = several.iter().take(NAMES_SHOWN).map(word).collect();
-            let remedy = format!("write {}", suggestions::list(matches.clone(), several.len(), "or"));
+            let remedy = format!("write {}", list(matches.clone(), several.len(), "or"));
             let text = suggestions::shown(text);
             Err(Unresolved::from(Rejection::Ambiguous { kind, text, matches }).with_remedy(remedy))
         }

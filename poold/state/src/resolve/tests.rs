@@ -39,7 +39,7 @@ fn refusal<T: std::fmt::Debug>(result: Result<T, Unresolved>) -> (&'static str, 
 }
 
 #[test]
-fn a_change_takes_a_whole_name_or_id() {
+fn a_reference_is_a_whole_name_or_id() {
     let state = state(&[("data-old", &[]), ("db", &[]), ("db1", &[])]);
     let changed = |text: &str| state.resolve_volume(text).map(|volume| volume.id).ok();
     assert_eq!(changed("db"), Some(VolumeId(2)), "an exact name is no beginning");
@@ -47,11 +47,11 @@ fn a_change_takes_a_whole_name_or_id() {
     for text in ["", "data", "d", "vol-", "vol", "1", "vol-03", "DB", "db "] {
         assert_eq!(changed(text), None, "{text:?}");
     }
-    let found = |text: &str| state.find_volume(text).map(|volume| volume.id).ok();
     assert_eq!(
-        (found("data"), found("db"), found("d"), found("")),
-        (Some(VolumeId(1)), Some(VolumeId(2)), None, None)
+        (changed("=db"), changed("=vol-3"), changed("=data")),
+        (Some(VolumeId(2)), Some(VolumeId(3)), None)
     );
+    assert_eq!(state.resolve_cluster("=default"), Ok(None));
 }
 
 #[test]
@@ -107,7 +107,7 @@ fn a_name_that_several_volumes_snapshots_have_hits_none_of_them() {
         "write db1@nightly".to_owned(),
     );
     assert_eq!(refusal(state.resolve_snapshot("nightly")), refused);
-    assert_eq!(refusal(state.find_snapshot("nightly")), refused, "nor is one of them shown");
+    assert_eq!(refusal(state.resolve_snapshot("=nightly")), refused);
     let id = |text: &str| state.resolve_snapshot(text).map(|snapshot| snapshot.id.0).ok();
     assert_eq!(
         [id("db1@nightly"), id("db2@nightly"), id("monday"), id("snap-102")],
@@ -124,7 +124,6 @@ fn a_snapshot_is_not_hit_by_the_beginning_of_its_name_or_of_its_volumes() {
     assert_eq!(refusal(state.resolve_snapshot("v1@monday")).0, "VOLUME_NOT_FOUND");
     assert_eq!(refusal(state.resolve_snapshot("v12@mo")).0, "SNAPSHOT_NOT_FOUND");
     assert_eq!(refusal(state.resolve_snapshot("v@monday")).2, "see `poolctl snapshot list --volume v`");
-    assert_eq!(state.find_snapshot("v1@mo").unwrap().name, "monday", "to look at it, this will do");
 }
 
 #[test]

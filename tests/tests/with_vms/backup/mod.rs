@@ -1,5 +1,6 @@
 //! End-to-end tests of backups.
 
+mod ambiguity;
 mod copies;
 mod faults;
 mod identity;

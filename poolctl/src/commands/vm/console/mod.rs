@@ -60,7 +60,7 @@ pub async fn run(command: ConsoleCommand, session: &mut Session) -> Result<(), F
         ConsoleCommand::Log { vm, follow: true, .. } => follow_log(vm, session, Cursor::default()).await,
         ConsoleCommand::Screen(command) => screen::run(command, session).await,
         ConsoleCommand::Serial { vm, escape } => {
-            // Resolve a name prefix once, so that all input goes to the same VM even if others are created meanwhile.
+            // Refuse an unknown VM before the terminal is switched to raw mode.
             let vm = call!(session.client, VmServiceClient, show, VmRef { r#ref: vm }).await?.name;
             serial(vm, escape.unwrap_or_default(), session).await
         }

@@ -96,7 +96,7 @@ impl CheckService for CheckApi {
         // Accept a stale pool state instead of requiring a quorum: the host check's network tests are most needed when
         // quorum is lost.
         let state = self.context.fresh().await;
-        let host = status::found(state.find_host(&request.host))?.clone();
+        let host = status::found(state.resolve_host(&request.host))?.clone();
         let kernel = kernel(&state, request.kernel)?;
         let Some(registered) = self.runs.begin(self.context.host) else {
             let (object, remedy) = (format!("host {}", host.name), "try again in a minute");

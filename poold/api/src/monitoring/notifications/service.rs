@@ -69,7 +69,7 @@ impl NotificationService for NotificationApi {
     async fn test(&self, request: Request<NotificationChannelRef>) -> Answer {
         require_user(&request)?;
         let state = self.context.read().await?;
-        let channel = views::found(state.channel(&request.get_ref().name))?;
+        let channel = views::found(state.resolve_channel(&request.get_ref().name))?;
         let delivery = Delivery { id: uuid::Uuid::new_v4().to_string(), alerts: Vec::new() };
         sender::send(&self.context, &channel.settings, &delivery).await.map_err(
             |Undelivered { problem, .. }| {

@@ -11,8 +11,8 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::LazyLock;
 
 const INTRODUCTION: &str = "Every host serves the whole API. Authenticate with an access token or a client certificate. \
-    Sizes are in bytes, and timestamps in Unix milliseconds. A `ref` is a name, an ID such as `vm-17`, or a unique prefix \
-    of either. A change is idempotent if it has a `meta.request_id`. Unknown fields in a request are refused; responses \
+    Sizes are in bytes, and timestamps in Unix milliseconds. A `ref` is a full name, or an ID such as `vm-17`. \
+    A change is idempotent if it has a `meta.request_id`. Unknown fields in a request are refused; responses \
     may gain fields. Streams are NDJSON: each item of the described array is one line.";
 
 /// Returns the description as JSON.

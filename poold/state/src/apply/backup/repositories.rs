@@ -6,9 +6,9 @@ use crate::{
     command::FoundRepository,
     limits::{BACKUP_REPOSITORIES_MAX, TEXT_BYTES_MAX},
     rejection::{ObjectKind, Rejection},
-    state::{BackupRepository, BackupSource, BackupTask, PoolState, RepositoryKey, TaskState},
+    state::{BackupRepository, BackupSource, BackupTask, ORIGINAL_POOL, PoolState, RepositoryKey, TaskState},
 };
-use types::BackupTargetId;
+use types::{BackupTargetId, backup::BackupContent};
 
 /// Number of digits of the pool's ID in a repository's path.
 const POOL_DIGITS: usize = 8;
@@ -78,6 +78,19 @@ impl PoolState {
             BackupSource::Pool => return source.to_string(),
         };
         format!("{}{}", self.path_prefix(), original.unwrap_or(source))
+    }
+
+    /// Returns a text that identifies the pool that wrote a repository, or `None` for this pool and its recovered copies.
+    #[must_use]
+    pub fn other_pool_of<'a>(&'a self, repository: &'a BackupRepository) -> Option<&'a str> {
+        let RepositoryKey { target, path } = &repository.key;
+        if repository.content == BackupContent::Pool {
+            // Only a target's owner saves its state there.
+            let owner = self.backup_targets.get(target)?.foreign_owner.as_deref();
+            return owner.filter(|owner| *owner != ORIGINAL_POOL);
+        }
+        let (pool, _) = path.split_once('-')?;
+        (!path.starts_with(&self.path_prefix())).then_some(pool)
     }
 
     /// Returns the ID in the path of one of this pool's repositories.
