@@ -128,7 +128,7 @@ impl Owner {
             || away
             || self.is_stuck(member.store)
             || self.is_slow(member.store)
-            || self.is_lagging(member.store)
+            || self.is_lagging(member.store) && self.is_redundant_without(member.store)
     }
 
     /// Returns a member to evict from the in-sync set, provided that another healthy member remains.
@@ -378,7 +378,7 @@ impl Owner {
                 && (lag > LAG_BYTES_MAX || self.is_stuck(store) || self.is_slow(store));
             // Writes wait for a joining replica, which is not proposed, and so never evicted, until it has caught up.
             let is_unproposed = peer.joining.as_ref().is_some_and(|it| it.proposed_at.is_none());
-            let is_lagging = self.is_lagging(store);
+            let is_lagging = self.is_lagging(store) && self.is_redundant_without(store);
             let is_hopeless = is_hopeless || (is_unproposed && is_lagging);
             if !is_stray && !is_hopeless {
                 continue;

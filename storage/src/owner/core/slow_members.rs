@@ -94,10 +94,18 @@ impl Owner {
     }
 
     fn can_spare(&self, store: StoreId) -> bool {
-        let others =
-            || self.view().into_iter().flat_map(|view| &view.isr).filter(|member| member.store != store);
         let zone = |store| self.config.replicas.iter().any(|it| it.store == store && it.in_second_zone);
-        others().count() >= self.config.min_isr as usize
-            && others().any(|other| zone(other.store) == zone(store))
+        self.is_redundant_without(store) && self.other_members(store).any(|other| zone(other) == zone(store))
+    }
+
+    /// Returns whether the other members meet the write minimum, and are more than a single copy. Waiting for a slow replica
+    /// is better than risking acknowledged writes on one disk.
+    pub(super) fn is_redundant_without(&self, store: StoreId) -> bool {
+        self.other_members(store).count() >= self.config.min_isr.max(2) as usize
+    }
+
+    fn other_members(&self, store: StoreId) -> impl Iterator<Item = StoreId> {
+        let members = self.view().into_iter().flat_map(|view| &view.isr);
+        members.map(|member| member.store).filter(move |other| *other != store)
     }
 }

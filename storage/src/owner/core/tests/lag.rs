@@ -17,6 +17,21 @@ fn a_stalled_member_leaves_after_three_seconds_if_enough_others_keep_up() {
 }
 
 #[test]
+fn one_of_two_members_leaves_only_if_it_completes_nothing_for_ten_seconds() {
+    for (delay, seconds, stays) in
+        [(ms(400), 60, true), (ms(5_000), 60, true), (STALLED, 9, true), (STALLED, 12, false)]
+    {
+        let mut script = Script::new(1);
+        script.view.isr.retain(|member| member.store != StoreId(3));
+        let State::Active(active) = &mut script.owner.state else { panic!("it is active") };
+        active.view = script.view.clone();
+        script.delays = [delay, ms(1), ms(1)];
+        script.run(Duration::from_secs(seconds));
+        assert_eq!(script.left().is_empty(), stays, "{delay:?} for {seconds} s: {:?}", script.left());
+    }
+}
+
+#[test]
 fn a_member_that_accepts_writes_but_completes_no_flush_leaves() {
     let mut script = Script::new(2);
     script.run(ms(110));
