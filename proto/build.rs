@@ -119,6 +119,7 @@ const KEYS: &[(&str, &str)] = &[
     ("BackupTarget.id", "serialize_with = \"crate::json::backup_target\""),
     ("Cluster.id", "serialize_with = \"crate::json::cluster\""),
     ("ContainerFile.content", "skip"),
+    ("ContainerMount.folder_digest", "skip_serializing_if = \"String::is_empty\""),
     ("ContainerMount.size_bytes", "skip"),
     ("Disk.id", "serialize_with = \"crate::json::disk\""),
     // Rename this field, because the JSON key `kind` is reserved for the object's type.

@@ -145,6 +145,9 @@ impl<'a> Agent<'a> {
 
     fn advance(&mut self, now: Instant) {
         self.machine.network.advance(now);
+        if self.calls.has_sessions() {
+            self.supervisor.await_copy(now);
+        }
         self.supervisor.advance(now, &self.machine.network, &self.calls.hosts, &mut self.calls.log);
         let mut status = self.supervisor.status();
         status.mounted = self.machine.mounted.is_ok();

@@ -94,6 +94,10 @@ impl<'a> Calls<'a> {
         self.is_status_delivered && self.log.is_delivered() && self.sessions.is_empty()
     }
 
+    pub fn has_sessions(&self) -> bool {
+        !self.sessions.is_empty()
+    }
+
     pub fn reaped(&mut self, now: Instant, pid: Pid, code: u32) {
         self.standby.take_if(|standby| standby.pid == pid && standby.init().is_ok());
         self.sessions.values_mut().for_each(|session| session.reaped(now, pid, code));
@@ -122,6 +126,7 @@ impl<'a> Calls<'a> {
             | Request::Read { wait_ms, .. }
             | Request::Write { wait_ms, .. } => wait_ms.min(WAIT_MS_MAX),
             Request::Start { .. }
+            | Request::StartFolder { .. }
             | Request::Close { .. }
             | Request::ReadClock
             | Request::AdjustClock { .. }
@@ -169,6 +174,7 @@ impl<'a> Calls<'a> {
                 (output, data)
             }
             Request::Start { session, exec } => return Some(self.start(now, session, exec)),
+            Request::StartFolder { session, path } => return Some(self.start_folder(now, session, path)),
             Request::Read { session, offset, .. } => {
                 let Some(session) = self.sessions.get_mut(session) else { return no_session() };
                 match session.read(now, *offset) {
@@ -229,24 +235,37 @@ impl<'a> Calls<'a> {
             Ok(init) => init,
             Err(error) => return refuse(Refusal::Failed, &format!("{error:#}")),
         };
-        match (init, self.status.process) {
-            _ if self.sessions.contains_key(name) => {}
-            _ if self.sessions.len() >= SESSIONS_MAX => {
-                return refuse(
-                    Refusal::Exhausted,
-                    &format!("the container has {SESSIONS_MAX} open sessions: end one"),
-                );
+        let init = init.ok_or_else(|| match self.status.process {
+            ProcessState::Starting | ProcessState::Restarting | ProcessState::Running => {
+                refuse(Refusal::Starting, "the container is still starting")
             }
-            (None, ProcessState::Starting | ProcessState::Restarting | ProcessState::Running) => {
-                return refuse(Refusal::Starting, "the container is still starting");
+            _ => refuse(Refusal::NotRunning, "the container's process is not running: see its logs"),
+        });
+        let process = &self.settings.process;
+        self.open(name, || Session::start(now, init?, process, exec).map_err(|error| conclude(Err(error))))
+    }
+
+    fn start_folder(&mut self, now: Instant, name: &str, path: &str) -> Answer {
+        match self.settings.mounts.iter().position(|mount| mount.path == path).filter(|_| self.status.mounted)
+        {
+            Some(index) => {
+                self.open(name, || Session::start_folder(now, index).map_err(|error| conclude(Err(error))))
             }
-            (None, _) => {
-                return refuse(Refusal::NotRunning, "the container's process is not running: see its logs");
+            None => refuse(Refusal::NotRunning, "the volume is not mounted: see the container's logs"),
+        }
+    }
+
+    /// Adds the session that `start` returns, unless one of that name exists.
+    fn open(&mut self, name: &str, start: impl FnOnce() -> Result<Session, Answer>) -> Answer {
+        if !self.sessions.contains_key(name) {
+            if self.sessions.len() >= SESSIONS_MAX {
+                let message = format!("the container has {SESSIONS_MAX} open sessions: end one");
+                return refuse(Refusal::Exhausted, &message);
             }
-            (Some(init), _) => match Session::start(now, init, &self.settings.process, exec) {
+            match start() {
                 Ok(session) => drop(self.sessions.insert(name.to_owned(), session)),
-                Err(error) => return refuse(Refusal::Failed, &format!("{error:#}")),
-            },
+                Err(refusal) => return refusal,
+            }
         }
         (Response::Done, Vec::new())
     }

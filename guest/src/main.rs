@@ -12,6 +12,7 @@
 mod agent;
 mod calls;
 mod child;
+mod folder;
 mod health;
 mod inside;
 mod machine;
@@ -20,6 +21,7 @@ mod standby;
 mod streams;
 mod supervisor;
 mod sys;
+mod volume;
 mod wait;
 
 use agent::Agent;

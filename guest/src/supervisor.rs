@@ -1,13 +1,14 @@
 //! The lifecycle of the container's first process.
 //!
 //! ```text
-//!  Booting ──addresses──▶ Alive: being set up, then running ──▶ Ended
-//!                           ▲              │ restart policy
-//!                           └── Backoff ◀──┘
+//!  Booting ──folders, addresses──▶ Alive: being set up, then running ──▶ Ended
+//!                                    ▲              │ restart policy
+//!                                    └── Backoff ◀──┘
 //! ```
 //! Each run has its own PID and mount namespaces, so the end of the first process ends all others.
 
 use crate::child::{self, Place, SETUP_FAILED};
+use crate::folder::Gate;
 use crate::health::Checker;
 use crate::inside::names::{self, Names};
 use crate::inside::{command, start};
@@ -46,6 +47,7 @@ pub struct Supervisor<'a> {
     backoff: Duration,
     /// The restarts and the result of the last run.
     history: Status,
+    gate: Gate,
 }
 
 enum Phase<'a> {
@@ -80,7 +82,13 @@ struct Run<'a> {
 
 impl<'a> Supervisor<'a> {
     pub fn new(settings: &'a Settings) -> Self {
-        Self { settings, phase: Phase::Booting, backoff: BACKOFF_MIN, history: Status::default() }
+        Self {
+            settings,
+            phase: Phase::Booting,
+            backoff: BACKOFF_MIN,
+            history: Status::default(),
+            gate: Gate::default(),
+        }
     }
 
     /// Returns the container's first process while it runs its command.
@@ -109,7 +117,15 @@ impl<'a> Supervisor<'a> {
             Phase::Ended(RebootMode::RB_POWER_OFF) => ProcessState::Exited,
             _ => ProcessState::Restarting,
         };
+        if let (Phase::Booting, Some(problem)) = (&self.phase, self.gate.problem()) {
+            status.problem = problem;
+        }
         status
+    }
+
+    /// Gives a client that is copying a folder more time before the process starts.
+    pub fn await_copy(&mut self, now: Instant) {
+        self.gate.extend(now);
     }
 
     pub fn watch<'w>(&'w self, wait: &mut Wait<'w>) {
@@ -123,14 +139,17 @@ impl<'a> Supervisor<'a> {
                 }
             }
             Phase::Backoff(deadline) => wait.until([*deadline]),
-            Phase::Booting | Phase::Ended(_) => {}
+            Phase::Booting => wait.until(self.gate.deadline()),
+            Phase::Ended(_) => {}
         }
     }
 
     pub fn advance(&mut self, now: Instant, network: &Network, hosts: &Rc<String>, log: &mut Log) {
         let names = Names { leases: network.leases(), hosts: hosts.clone() };
         match &mut self.phase {
-            Phase::Booting if !network.is_pending() => machine::drop_caches(),
+            Phase::Booting if self.gate.advance(now, self.settings) && !network.is_pending() => {
+                machine::drop_caches()
+            }
             Phase::Backoff(deadline) if now >= *deadline => self.history.restarts += 1,
             Phase::Alive(run) => return run.advance(now, self.settings, names),
             _ => return,

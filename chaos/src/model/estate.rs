@@ -192,7 +192,7 @@ impl<'a> Estate<'a> {
     fn apply_text(&self, text: &str) -> Result<()> {
         let file = self.pool.dir().join("estate.yaml");
         fs::write(&file, text)?;
-        self.run(&format!("apply --prune -f {}", file.display())).map(drop)
+        self.run(&format!("apply --prune --all -f {}", file.display())).map(drop)
     }
 
     fn write(&mut self, volume: &'static str) -> Result<()> {

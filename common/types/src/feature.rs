@@ -16,6 +16,12 @@ pub enum Feature {
     ExplainedStarts,
     /// Events that alerts and the recovery hold look up in the event log have a typed cause.
     EventCauses,
+    /// A container's volume can be the copy of a client's folder.
+    FolderVolumes,
+    /// A disk that is removed from a VM can stay in its guest until the next boot.
+    DeferredUnplug,
+    /// The pool reports firewall policies that are not in force, and volumes that write to a single copy.
+    ProtectionReports,
 }
 
 impl Feature {
@@ -23,7 +29,12 @@ impl Feature {
     #[must_use]
     pub fn level(self) -> u32 {
         match self {
-            Self::CombinedVmOptions | Self::ExplainedStarts | Self::EventCauses => 8,
+            Self::CombinedVmOptions
+            | Self::ExplainedStarts
+            | Self::EventCauses
+            | Self::FolderVolumes
+            | Self::DeferredUnplug
+            | Self::ProtectionReports => 8,
         }
     }
 }

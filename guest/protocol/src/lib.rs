@@ -9,6 +9,7 @@
 //! request is refused.
 
 pub mod boot;
+pub mod folder;
 mod frame;
 mod message;
 mod settings;

@@ -22,6 +22,9 @@ pub enum Request {
     Logs { boot: String, offset: u64, wait_ms: u64 },
     /// Starts a session unless it exists, and returns [`Response::Done`].
     Start { session: String, exec: Exec },
+    /// Like `Start`, for a session that copies a [folder](crate::folder) into the volume that is mounted at `path`. It is a
+    /// request of its own, because an older agent would run the input of an unknown `Exec` in a shell.
+    StartFolder { session: String, path: String },
     /// Returns a session's [`Response::Output`], and acknowledges the bytes before `offset`.
     Read { session: String, offset: u64, wait_ms: u64 },
     /// Sends the frame's data as input, and returns [`Response::Written`]. The data is accepted completely or not at all;

@@ -47,6 +47,9 @@ pub struct Mount {
     pub read_only: bool,
     /// Whether the pool created the volume and has never seen it mounted. No other volume is formatted.
     pub is_new: bool,
+    /// For the copy of a client's [folder](crate::folder), the digest of the files that it should have.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub folder_digest: String,
 }
 
 /// A file that is written into the container at each boot.

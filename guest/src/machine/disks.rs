@@ -1,7 +1,7 @@
 //! Finds, mounts, grows, freezes and unmounts the container's disks.
 
-use super::volume::{self, Signature};
 use crate::sys;
+use crate::volume::{self, Signature};
 use anyhow::{Context as _, Result, bail};
 use guest_protocol::{Mount, Settings, boot};
 use nix::errno::Errno;
@@ -43,13 +43,14 @@ impl Disks {
         let root = find(&settings.root_serial).and_then(|device| self.add(device, "ext4", "root"));
         root.context("can't mount the root disk")?;
         for (index, mount) in settings.mounts.iter().enumerate() {
-            self.add_volume(mount, &format!("volumes/{index}"))
+            self.add_volume(mount, index)
                 .with_context(|| format!("can't mount volume {} on {}", mount.serial, mount.path))?;
         }
         Ok(())
     }
 
-    fn add_volume(&mut self, mount: &Mount, folder: &str) -> Result<()> {
+    fn add_volume(&mut self, mount: &Mount, index: usize) -> Result<()> {
+        let folder = &format!("volumes/{index}");
         let device = find(&mount.serial)?;
         let kind = match volume::signature(&device)? {
             Signature::FileSystem(kind) => kind,
@@ -62,7 +63,14 @@ impl Disks {
             }
         };
         self.add(device, kind, folder)?;
-        sys::Tree::of(&volume::content(folder, &mount.path)?)?.attach(folder)
+        // As with a bind mount in Docker, a client's folder hides the image's files.
+        let is_copy = !mount.folder_digest.is_empty();
+        let content = volume::content(folder, (!is_copy).then_some(&mount.path))?;
+        if is_copy {
+            // A container with a full volume must start, so that its user can delete files.
+            sys::tolerate(crate::folder::prepare(index, folder.as_ref(), &mount.folder_digest));
+        }
+        sys::Tree::of(&content)?.attach(folder)
     }
 
     fn add(&mut self, device: String, kind: &str, folder: &str) -> Result<()> {

@@ -5,7 +5,6 @@ pub mod devices;
 pub mod disks;
 pub mod network;
 pub mod usage;
-mod volume;
 
 use crate::sys;
 use anyhow::{Context as _, Result};

@@ -59,7 +59,29 @@ impl Session {
                 }
             })
         };
-        let (stdin, pipes, terminal, pid) = if let Some(size) = exec.terminal.filter(|_| !is_copy) {
+        Self::open(now, exec.terminal.filter(|_| !is_copy), spawn).map(|session| session.copying(is_copy))
+    }
+
+    /// Starts the copy of a client's folder into the volume of the mount `index`. It needs no running container.
+    pub fn start_folder(now: Instant, index: usize) -> Result<Self> {
+        let spawn = |stdio: [&File; 3]| {
+            child::spawn(Place::Agent, stdio.map(Some), Some(stdio[2]), |_| crate::folder::serve(index))
+        };
+        Self::open(now, None, spawn).map(|session| session.copying(true))
+    }
+
+    fn copying(mut self, is_copy: bool) -> Self {
+        self.is_copy = is_copy;
+        self
+    }
+
+    /// Creates the streams of a session, and passes their other ends to `spawn`.
+    fn open(
+        now: Instant,
+        terminal: Option<TerminalSize>,
+        spawn: impl Fn([&File; 3]) -> Result<Pid>,
+    ) -> Result<Self> {
+        let (stdin, pipes, terminal, pid) = if let Some(size) = terminal {
             let (master, peer) = open_terminal()?;
             resize(&master, size);
             (
@@ -80,7 +102,7 @@ impl Session {
         };
         Ok(Self {
             pid,
-            is_copy,
+            is_copy: false,
             terminal,
             stdin: Some(stdin),
             input: VecDeque::new(),

@@ -24,7 +24,7 @@ pub fn script(line: &str) -> Settings {
         Settings { host_name: "web.example".into(), root_serial: "root".into(), ..Settings::default() };
     settings.process.command = Some(shell(line).command);
     settings.mounts =
-        vec![Mount { serial: "data".into(), path: "/data".into(), read_only: false, is_new: true }];
+        vec![Mount { serial: "data".into(), path: "/data".into(), is_new: true, ..Mount::default() }];
     settings
 }
 

@@ -11,6 +11,7 @@ pub(crate) mod labels;
 pub(crate) mod migration;
 pub(crate) mod monitoring;
 pub(crate) mod network;
+mod owners;
 pub(crate) mod placement;
 pub(crate) mod template;
 pub(crate) mod vm;

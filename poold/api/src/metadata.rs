@@ -52,6 +52,17 @@ fn sets(state: &PoolState) -> Vec<v1::ApplySet> {
     sets.filter(|set| !set.objects.is_empty()).collect()
 }
 
+/// Returns the sets that own an object, each with only that object.
+fn owners(state: &PoolState, object: &str) -> Vec<v1::ApplySet> {
+    let Some((word, name)) = object.rsplit_once(' ').filter(|(_, name)| *name != HIDDEN) else {
+        return Vec::new();
+    };
+    let member = state.set_candidates().find(|(_, kind, candidate)| *kind == word && *candidate == name);
+    let owning =
+        state.apply_sets.iter().filter(|(_, set)| member.is_some_and(|(member, ..)| set.contains(&member)));
+    owning.map(|(name, _)| v1::ApplySet { name: name.clone(), objects: vec![object.to_owned()] }).collect()
+}
+
 #[tonic::async_trait]
 impl MetadataService for MetadataApi {
     async fn set(&self, request: Request<SetMetadataRequest>) -> Result<Response<v1::Metadata>, Status> {
@@ -84,7 +95,12 @@ impl MetadataService for MetadataApi {
         request: Request<v1::ShowSetsRequest>,
     ) -> Result<Response<v1::ApplySets>, Status> {
         require_user(&request)?;
-        Ok(Response::new(v1::ApplySets { sets: sets(&*self.0.read().await?) }))
+        let sets = match request.into_inner().object {
+            object if object.is_empty() => sets(&*self.0.read().await?),
+            // Like the object's own `Show`, this needs no quorum.
+            object => owners(&*self.0.fresh().await, &object),
+        };
+        Ok(Response::new(v1::ApplySets { sets }))
     }
 
     async fn update_set(

@@ -13,7 +13,7 @@
 
 use crate::{
     GovernRejection, PoolState, Rejection,
-    command::Command,
+    command::{BackupCommand, Command, VmCommand},
     limits::{TEMPLATES_MAX, TEMPLATES_WITH_IMAGES_MAX, VM_DISKS_MAX, VM_MMIO_DISKS_MAX},
     replay::OldRule,
     spec::{PciBus, VmSpec},
@@ -58,13 +58,19 @@ impl PoolState {
     /// # Errors
     /// Fails if the pool's feature level is too low.
     pub fn check_level(&self, command: &Command) -> Result<(), Rejection> {
-        match command.feature().filter(|feature| !self.has_feature(*feature)) {
-            Some(feature) => {
-                let (needed, present) = (feature.level(), self.settings.feature_level);
-                Err(GovernRejection::LevelTooLow { needed, present }.into())
-            }
-            None => Ok(()),
+        command.feature().map_or(Ok(()), |feature| self.check_feature(feature))
+    }
+
+    /// Checks that the pool's feature level enables `feature`.
+    ///
+    /// # Errors
+    /// Fails if the level is too low.
+    pub fn check_feature(&self, feature: Feature) -> Result<(), Rejection> {
+        if self.has_feature(feature) {
+            return Ok(());
         }
+        let (needed, present) = (feature.level(), self.settings.feature_level);
+        Err(GovernRejection::LevelTooLow { needed, present }.into())
     }
 
     /// Returns a command in the form that all hosts of the pool can read.
@@ -83,6 +89,17 @@ impl Command {
     /// checks that every command that the previous release doesn't know has one.
     #[must_use]
     pub fn feature(&self) -> Option<Feature> {
-        self.at_level_7().map(|_| Feature::CombinedVmOptions)
+        match self {
+            Self::Vm(VmCommand::SetVm(set)) if set.disks_until_boot.is_some() => {
+                Some(Feature::DeferredUnplug)
+            }
+            // The backup may be from a newer pool. The API checks the mounts of all other commands.
+            Self::Backup(BackupCommand::Restored { vm: Some(vm), .. })
+                if vm.spec.mounts().any(|mount| !mount.folder_digest.is_empty()) =>
+            {
+                Some(Feature::FolderVolumes)
+            }
+            _ => self.at_level_7().map(|_| Feature::CombinedVmOptions),
+        }
     }
 }

@@ -193,6 +193,7 @@ impl Pool {
             to,
             seed: None,
             texts: Vec::new(),
+            disks_until_boot: None,
         })))
     }
 

@@ -6,9 +6,10 @@ use super::{
     execute,
     input::{self, ERRORS_MAX, Input},
     manifest::Manifest,
-    plan, render,
+    plan::{self, DiskRemoval, Pruning},
+    render,
     schema::Kind,
-    sets,
+    sets::Ownership,
     step::{Action, Outcome, Step},
 };
 use crate::{
@@ -33,17 +34,26 @@ pub struct ApplyArguments {
     /// Show the differences and which of them need a reboot, and change nothing
     #[arg(long)]
     dry_run: bool,
-    /// Delete the objects that the files lack, of the kinds that the files have, unless they are protected or in use
+    /// Delete the objects of the set or Compose project that the files now lack, unless they are protected or in use
     #[arg(long)]
     prune: bool,
+    /// Let --prune delete all objects that no set owns, of the kinds that the files have
+    #[arg(long, requires = "prune", conflicts_with_all = ["selector", "set"])]
+    all: bool,
     /// Limit --prune to the VMs and volumes with these labels, such as env=prod
     #[arg(short = 'l', long, requires = "prune", value_parser = selector)]
     selector: Option<Selector>,
     /// Name for these files, which then own their objects; --prune deletes only those, of any kind
     #[arg(long, value_name = "NAME", value_parser = set_name)]
     set: Option<String>,
+    /// Make the set or Compose project the only owner of the files' objects that exist already
+    #[arg(long)]
+    adopt: bool,
+    /// Hot-unplug the disks that the files no longer list, instead of removing them at the next boot
+    #[arg(long)]
+    unplug: bool,
     /// Print the objects that the files describe, without contacting the pool
-    #[arg(long, conflicts_with_all = ["dry_run", "prune", "set"])]
+    #[arg(long, conflicts_with_all = ["dry_run", "prune", "set", "adopt", "unplug"])]
     pub render: bool,
     #[command(flatten)]
     compose: ComposeOptions,
@@ -90,16 +100,12 @@ fn set_name(text: &str) -> Result<String, &'static str> {
 ///
 /// # Errors
 /// Fails if the files are invalid or any step fails.
-pub async fn run(mut arguments: ApplyArguments, session: &mut Session) -> Result<(), Failure> {
+pub async fn run(arguments: ApplyArguments, session: &mut Session) -> Result<(), Failure> {
     let input = arguments.read(session.output.format()).await?;
-    match (&arguments.set, input.projects.as_slice()) {
-        (None, [project]) => arguments.set = Some(project.clone()),
-        (None, [_, _, ..]) if arguments.prune => {
-            let failure =
-                Failure::new(Exit::Usage, "BAD_FILE", "--prune", "the files have several Compose projects");
-            return Err(failure.with_remedy("apply them one by one, or name them together with --set"));
-        }
-        _ => {}
+    if arguments.adopt && arguments.set.is_none() && input.projects.is_empty() {
+        let failure =
+            Failure::new(Exit::Usage, "BAD_FILE", "--adopt", "the files have no set that could own objects");
+        return Err(failure.with_remedy("name one with --set"));
     }
     if arguments.prune {
         // An empty file may be the trace of a failed export or checkout.
@@ -108,36 +114,63 @@ pub async fn run(mut arguments: ApplyArguments, session: &mut Session) -> Result
             return Err(input::empty("input"));
         }
     }
-    apply(input.manifests, arguments, session).await
+    let pruning = arguments.prune.then(|| pruning(&arguments, &input.projects)).transpose()?;
+    apply(input.manifests, arguments, pruning, session).await
+}
+
+/// Returns the scope of `--prune` for files with these Compose `projects`.
+fn pruning(arguments: &ApplyArguments, projects: &[String]) -> Result<Pruning, Failure> {
+    let refuse =
+        |cause, remedy| Err(Failure::new(Exit::Usage, "BAD_FILE", "--prune", cause).with_remedy(remedy));
+    let project = match (&arguments.set, projects) {
+        _ if arguments.all => None,
+        (None, []) if arguments.selector.is_none() => {
+            return refuse(
+                "the files have no set, so the pool can't tell their former objects from others",
+                "add --set NAME to each run; or select the objects with -l, or all of them with --all",
+            );
+        }
+        (None, [_, _, ..]) => {
+            return refuse(
+                "the files have several Compose projects",
+                "apply them one by one, or name them together with --set",
+            );
+        }
+        (None, [project]) => Some(project.clone()),
+        (Some(_), _) | (None, []) => None,
+    };
+    Ok(Pruning {
+        selector: arguments.selector.clone().unwrap_or_default(),
+        is_project: project.is_some(),
+        keeps_volumes: !projects.is_empty(),
+        set: arguments.set.clone().or(project),
+    })
 }
 
 pub(super) async fn apply(
     manifests: Vec<Manifest>,
     arguments: ApplyArguments,
+    pruning: Option<Pruning>,
     session: &mut Session,
 ) -> Result<(), Failure> {
-    let ApplyArguments { dry_run, prune, selector, set, .. } = arguments;
+    let ApplyArguments { dry_run, set, adopt, unplug, .. } = arguments;
+    let removal = if unplug { DiskRemoval::HotUnplug } else { DiskRemoval::AtBoot };
     let current = Current::read(&session.client, &manifests).await?;
-    let mut steps = match plan::make(
-        manifests,
-        &current,
-        prune.then(|| selector.unwrap_or_default()).as_ref(),
-        set.as_deref(),
-    ) {
+    let mut steps = match plan::make(manifests, &current, pruning.as_ref(), removal) {
         Ok(steps) => steps,
         Err(errors) => return refuse(errors, session.output.format()),
     };
+    refuse(Ownership { set, adopts: adopt }.plan(&mut steps, &current), session.output.format())?;
     let mut errors = Vec::new();
-    for step in &steps {
+    for step in &mut steps {
+        let compared = execute::compare_folders(step, &current, session).await;
+        errors.extend(compared.err().map(|failure| step.locate(failure)));
         errors.extend(plan::check_permitted(step, &current).err().filter(|_| !dry_run));
         errors.extend(execute::rehearse(step, &current, &session.client).await?);
     }
     refuse(errors, session.output.format())?;
 
-    let mut failures = if dry_run { Vec::new() } else { execute::run(&mut steps, session).await };
-    if let Some(set) = set.filter(|_| !dry_run) {
-        failures.extend(sets::record(&set, &steps, &current, &session.client).await.err());
-    }
+    let failures = if dry_run { Vec::new() } else { execute::run(&mut steps, session).await };
     if steps.iter().any(|step| step.is_recoverable && step.outcome == Outcome::Done) {
         output::warning(
             "the deleted volumes stay in `poolctl volume trash list` for a week, or until their space is needed",

@@ -121,7 +121,8 @@ impl Current {
                     .await?
                     .templates;
         }
-        for set in call!(client, MetadataServiceClient, show_sets, v1::ShowSetsRequest {}).await?.sets {
+        for set in call!(client, MetadataServiceClient, show_sets, v1::ShowSetsRequest::default()).await?.sets
+        {
             set.objects
                 .into_iter()
                 .for_each(|object| current.owners.entry(object).or_default().push(set.name.clone()));

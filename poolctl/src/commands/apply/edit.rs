@@ -62,7 +62,7 @@ pub async fn run(EditArguments { kind, name }: EditArguments, session: &mut Sess
             Ok(manifest)
         };
         let manifests = input.manifests.into_iter().map(only_edits).collect::<Result<_, Failure>>()?;
-        apply(manifests, ApplyArguments::default(), session).await
+        apply(manifests, ApplyArguments::default(), None, session).await
     };
     applied.await.inspect_err(|_| {
         if let Ok(path) = file.keep() {

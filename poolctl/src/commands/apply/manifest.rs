@@ -1,6 +1,7 @@
 //! An object as a file describes it.
 
 use super::{
+    folder::Folder,
     place::Place,
     schema::{Kind, short},
     settings::Settings,
@@ -8,7 +9,7 @@ use super::{
 use crate::failure::{Exit, Failure};
 use serde::Serialize;
 use serde_json::Value;
-use std::{collections::BTreeMap, fmt::Display};
+use std::{collections::BTreeMap, fmt::Display, sync::Arc};
 
 #[derive(Debug, Clone)]
 pub struct Manifest {
@@ -30,6 +31,10 @@ pub struct Manifest {
     pub service: Option<Service>,
     /// The content of a secret. Its setting `content`, which is printed, is only a placeholder.
     pub secret: Vec<u8>,
+    /// The Compose project whose file describes the object.
+    pub project: Option<String>,
+    /// The local folders that are copied into a container's volumes.
+    pub folders: Vec<Arc<Folder>>,
 }
 
 /// The properties of a Compose service that guide a run, and that the pool does not store.
@@ -72,6 +77,8 @@ impl Manifest {
             is_internal: false,
             service: None,
             secret: Vec::new(),
+            project: None,
+            folders: Vec::new(),
         }
     }
 

@@ -6,13 +6,14 @@
 //!  pool ──▶ current ────────────┘             └────▶ output
 //! ```
 //! Nothing changes before the whole plan is valid. No state is kept between runs: each compares the files with the
-//! pool, so a run after a failure does the rest, and a run without differences only reads.
+//! pool, so a run after a failure does the rest, and a run without differences changes no object.
 
 mod command;
 mod compose;
 mod current;
 pub(crate) mod edit;
 mod execute;
+mod folder;
 mod input;
 mod manifest;
 mod place;

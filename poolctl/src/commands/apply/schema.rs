@@ -91,6 +91,10 @@ pub const RETENTION_RULES: [&str; 6] = ["last", "hourly", "daily", "weekly", "mo
 pub const IMAGE: &str = "container.image";
 pub const MOUNTS: &str = "container.mounts";
 pub const FILES: &str = "container.files";
+/// The field of a step that lists the local folders whose volumes are outdated.
+pub const FOLDERS: &str = "folders";
+/// The field of a mount with the digest of a local folder.
+pub const FOLDER_DIGEST: &str = "folder_digest";
 /// The content of a container's files by path. The plan adds this key, and never prints it.
 pub const CONTENTS: &str = "container.contents";
 
@@ -108,8 +112,13 @@ pub const NIC_OPTIONS: Table = &[
     ("forwards", Type::List(&Type::Forward)),
     ("aliases", Type::List(&Type::Alias)),
 ];
-pub const MOUNT: Table =
-    &[("volume", Type::Text), ("path", Type::Path), ("read_only", Type::Flag), ("size_bytes", Type::Size)];
+pub const MOUNT: Table = &[
+    ("volume", Type::Text),
+    ("path", Type::Path),
+    ("read_only", Type::Flag),
+    ("size_bytes", Type::Size),
+    (FOLDER_DIGEST, Type::Text),
+];
 pub const FILE: Table =
     &[("path", Type::Path), ("mode", Type::Mode), ("content", Type::Text), ("sha256", Type::Text)];
 pub const HEALTH: Table = &[
@@ -315,7 +324,9 @@ impl Kind {
             Self::Secret | Self::Group => "",
             Self::BackupPlan => "next_ms last_ms selected",
         };
-        own.split_whitespace().chain(["id", "revision", "created_ms", "stale_since_ms"]).any(|it| it == key)
+        own.split_whitespace()
+            .chain(["id", "revision", "created_ms", "stale_since_ms", "sets"])
+            .any(|it| it == key)
     }
 }
 

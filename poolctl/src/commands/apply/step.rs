@@ -93,6 +93,13 @@ pub struct Difference {
     pub effect: Effect,
 }
 
+/// The sets that an object joins and leaves with a step.
+#[derive(Debug, Clone, Default)]
+pub struct OwnerChange {
+    pub joins: Option<String>,
+    pub leaves: Vec<String>,
+}
+
 #[derive(Debug, Clone, Serialize)]
 pub struct Step {
     pub kind: Kind,
@@ -109,6 +116,11 @@ pub struct Step {
     /// Whether the step deletes a volume into the trash.
     #[serde(skip)]
     pub is_recoverable: bool,
+    /// Whether the disks that the step removes stay in the guest until its next boot.
+    #[serde(skip)]
+    pub keeps_disks: bool,
+    #[serde(skip)]
+    pub owners: OwnerChange,
     #[serde(skip)]
     pub phase: Phase,
     #[serde(skip)]
@@ -133,6 +145,8 @@ impl Step {
             pending: Vec::new(),
             cause: String::new(),
             is_recoverable: false,
+            keeps_disks: false,
+            owners: OwnerChange::default(),
             phase,
             current: Settings::default(),
             disk_labels: Vec::new(),

@@ -1,6 +1,6 @@
 //! The `poolctl container` commands. A container is a VM, so the `vm` commands work for it too.
 
-mod copy;
+pub(crate) mod copy;
 mod docker_options;
 mod exec;
 mod lifecycle;
@@ -9,7 +9,7 @@ mod options;
 mod ports;
 pub(crate) mod pull;
 pub(crate) mod registry;
-mod remote;
+pub(crate) mod remote;
 mod run;
 pub(crate) mod secret;
 pub(crate) mod source;

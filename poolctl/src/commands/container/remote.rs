@@ -118,7 +118,6 @@ impl<'a> Remote<'a> {
     pub async fn start(session: &'a Session, mut request: v1::StartExecRequest) -> Result<Self, Failure> {
         let client = &session.client;
         request.session = uuid::Uuid::new_v4().to_string();
-        // Start gets the name as typed, since it accepts no prefix.
         let vm = resolve(client, &request.vm).await?;
         note_change();
         let remote = Self { session, request: v1::StartExecRequest { vm, ..request.clone() }, is_open: true };

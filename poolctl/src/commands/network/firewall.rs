@@ -1,5 +1,6 @@
 //! The `poolctl firewall` commands.
 
+use crate::commands::owners::show_owned;
 use crate::{
     batch,
     cells::words,
@@ -137,7 +138,7 @@ pub async fn run(command: FirewallCommand, session: &mut Session) -> Result<(), 
             let show = async |session: &mut Session, name| {
                 let set = call!(session.client, FirewallServiceClient, show, v1::FirewallRef { r#ref: name })
                     .await?;
-                session.output.show(&warned(set))
+                show_owned(session, "firewall", &warned(set)).await
             };
             batch::each(session, names, show).await
         }

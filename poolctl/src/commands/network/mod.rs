@@ -5,6 +5,7 @@ mod forward;
 mod private;
 mod set;
 
+use crate::commands::owners::show_owned;
 use crate::{
     batch,
     cells::{timestamp, words},
@@ -157,7 +158,7 @@ pub async fn run(command: NetCommand, session: &mut Session) -> Result<(), Failu
                 let request = NetworkRef { r#ref: network };
                 let network = call!(session.client, NetworkServiceClient, show, request).await?;
                 network.warnings.iter().for_each(|text| warning(&format!("warning: {text}")));
-                session.output.show(&network)
+                show_owned(session, "network", &network).await
             };
             batch::each(session, networks, show).await
         }

@@ -23,6 +23,7 @@ pub(crate) mod ssh_keys;
 mod stats;
 mod suspend;
 
+use crate::commands::owners::show_owned;
 use crate::{
     batch,
     cells::{bytes, printable, timestamp, words},
@@ -311,7 +312,7 @@ pub async fn run(command: VmCommand, session: &mut Session) -> Result<(), Failur
         VmCommand::Show { vms } => {
             let show = async |session: &mut Session, vm: String| {
                 let vm = call!(session.client, VmServiceClient, show, VmRef { r#ref: vm }).await?;
-                session.output.show(&vm)
+                show_owned(session, "vm", &vm).await
             };
             batch::each(session, vms, show).await
         }

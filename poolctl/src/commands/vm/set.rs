@@ -139,6 +139,7 @@ impl TryFrom<SetArguments> for SetVmRequest {
             seed,
             eject,
             new_disk_bytes: Vec::new(),
+            keep_disks_until_boot: false,
         })
     }
 }
@@ -157,6 +158,7 @@ fn changes(request: &SetVmRequest) -> bool {
         seed,
         eject,
         new_disk_bytes: _,
+        keep_disks_until_boot: _,
     } = request;
     let is_same = spec.as_ref().is_none_or(|spec| *spec == v1::VmSpec::default());
     let is_same = is_same && change_nics.is_empty() && seed.is_none() && eject.is_empty();

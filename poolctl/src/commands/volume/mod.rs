@@ -15,6 +15,7 @@ pub mod source;
 mod trash;
 mod view;
 
+use crate::commands::owners::show_owned;
 use crate::{
     batch,
     client::{call, new_meta},
@@ -298,7 +299,7 @@ pub async fn run(command: VolumeCommand, session: &mut Session) -> Result<(), Fa
             let show = async |session: &mut Session, volume: String| {
                 let request = VolumeRef { r#ref: volume };
                 let volume = call!(session.client, VolumeServiceClient, show, request).await?;
-                session.output.show(&volume)
+                show_owned(session, "volume", &volume).await
             };
             batch::each(session, volumes, show).await
         }

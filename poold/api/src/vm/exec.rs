@@ -109,13 +109,20 @@ fn check(is_valid: bool, message: &str) -> Result<(), Status> {
 }
 
 fn check_start(request: &v1::StartExecRequest) -> Result<(), Status> {
-    let v1::StartExecRequest { command, env, user, workdir, terminal, copy_to, copy_from, .. } = request;
+    let v1::StartExecRequest {
+        command, env, user, workdir, terminal, copy_to, copy_from, folder_path, ..
+    } = request;
     check(request.encoded_len() <= START_BYTES_MAX, "the command and its environment exceed 64 KiB")?;
     let mut texts = command.iter().chain(env.values()).chain([user, workdir, copy_to, copy_from]);
     check(texts.all(|text| !text.contains('\0')), "the command must not contain a NUL character")?;
     let is_name = |name: &String| !name.is_empty() && !name.contains(['=', '\0']);
     check(env.keys().all(is_name), "the name of an environment variable is empty or contains `=`")?;
-    let kinds = [!command.is_empty() || terminal.is_some(), !copy_to.is_empty(), !copy_from.is_empty()];
+    let kinds = [
+        !command.is_empty() || terminal.is_some(),
+        !copy_to.is_empty(),
+        !copy_from.is_empty(),
+        !folder_path.is_empty(),
+    ];
     check(
         kinds.iter().filter(|is_set| **is_set).count() <= 1,
         "a session is either a command or a copy in one direction",
@@ -153,6 +160,9 @@ fn audited(request: &v1::StartExecRequest) -> String {
     let text = match request {
         _ if !request.copy_to.is_empty() => format!("(copy to {})", quoted(&request.copy_to)),
         _ if !request.copy_from.is_empty() => format!("(copy from {})", quoted(&request.copy_from)),
+        _ if !request.folder_path.is_empty() => {
+            format!("(update the folder {})", quoted(&request.folder_path))
+        }
         _ if request.command.is_empty() => "(shell)".to_owned(),
         _ => request.command.iter().map(quoted).collect::<Vec<_>>().join(" "),
     };
@@ -192,6 +202,14 @@ impl ExecService for ExecApi {
         check_start(&request)?;
         let state = self.context.read().await?;
         let vm = container(&state, &request.vm)?;
+        if !request.folder_path.is_empty() {
+            request.folder_path = pool_state::spec::normalized_path(&request.folder_path);
+            // This also keeps the request from a VM process of 0.4, which would start a shell for it.
+            let mut mounts = views::found(state.vm(vm))?.running_spec().mounts();
+            let is_copy =
+                mounts.any(|mount| mount.path == request.folder_path && !mount.folder_digest.is_empty());
+            check(is_copy, "the container has not booted with the copy of a folder at that path")?;
+        }
         let command = audited(&request);
         self.context.change(&principal, None, VmCommand::ExecInContainer { vm, command }.into()).await?;
         self.relay(vm, Call::Start(request)).await?;

@@ -120,6 +120,7 @@ fn set_command(state: &PoolState, request: &SetVmRequest) -> Result<Command, Sta
         seed,
         eject,
         new_disk_bytes: _,
+        keep_disks_until_boot: _,
     } = request;
     let vm = views::found(state.resolve_vm(vm))?;
     let kept = spec::without_devices(state, vm, remove_disks, remove_nics)?;
@@ -147,7 +148,24 @@ fn set_command(state: &PoolState, request: &SetVmRequest) -> Result<Command, Sta
         to,
         seed,
         texts,
+        disks_until_boot: disks_until_boot(state, vm, request),
     }))))
+}
+
+/// Returns the removed disks that stay in a VM's guest after a request, if the request changes them.
+fn disks_until_boot(
+    state: &PoolState,
+    vm: &pool_state::state::Vm,
+    request: &SetVmRequest,
+) -> Option<Vec<proto::VolumeId>> {
+    let removed: Vec<_> =
+        request.remove_disks.iter().filter_map(|disk| Some(state.resolve_volume(disk).ok()?.id)).collect();
+    let mut staying = vm.disks_until_boot.clone();
+    staying.retain(|disk| !removed.contains(disk));
+    if request.keep_disks_until_boot && (vm.placement.is_some() || vm.is_suspended()) {
+        staying.extend(removed);
+    }
+    (staying != vm.disks_until_boot).then_some(staying)
 }
 
 /// Builds the command that clones a VM or VM snapshot. `present` is the source VM's seed.

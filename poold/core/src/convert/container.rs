@@ -4,6 +4,7 @@ use super::names::volume_name;
 use crate::status::{found, rejected};
 use pool_state::{
     PoolState, Rejection,
+    features::Feature,
     limits::{CONTAINER_FILES_BYTES_MAX, CONTAINER_FILES_MAX, SEED_TEXT_BYTES_MAX, VM_DISKS_MAX},
     rejection::{ContainerRejection, require_setting},
     spec::{
@@ -87,7 +88,7 @@ fn parse_mounts(
 ) -> Result<Vec<Mount>, Rejection> {
     let mut mounts = Vec::new();
     // One too many is enough for the rejection.
-    for v1::ContainerMount { volume: name, path, read_only, size_bytes } in
+    for v1::ContainerMount { volume: name, path, read_only, size_bytes, folder_digest } in
         named.into_iter().take(VM_DISKS_MAX)
     {
         require_setting(!name.contains('/') && !name.starts_with(['.', '~']), || {
@@ -97,11 +98,17 @@ fn parse_mounts(
         if !name.is_empty() && !is_valid_name(&name) {
             return Err(Rejection::BadName { name: format!("{name:.80}") });
         }
+        if !folder_digest.is_empty() {
+            state.check_feature(Feature::FolderVolumes)?;
+            require_setting(blake3::Hash::from_hex(&folder_digest).is_ok() && !read_only, || {
+                "the copy of a folder must be writable, and have a digest of 64 hexadecimal digits".into()
+            })?;
+        }
         let path = normalized_path(&path);
         let size = if size_bytes == 0 { CONTAINER_DISK_DEFAULT } else { ByteCount(size_bytes) };
         match state.volumes.values().find(|volume| volume.name == name) {
-            Some(volume) => mounts.push(Mount { volume: volume.id, path, read_only }),
-            None => new.push(NewMount { name: non_empty(name), size, path, read_only }),
+            Some(volume) => mounts.push(Mount { volume: volume.id, path, read_only, folder_digest }),
+            None => new.push(NewMount { name: non_empty(name), size, path, read_only, folder_digest }),
         }
     }
     Ok(mounts)
@@ -204,11 +211,12 @@ fn template_name(state: &PoolState, spec: &VmSpec) -> Option<String> {
 
 /// Converts a container's settings to their API message, without the content of files.
 pub(super) fn message(state: &PoolState, spec: &VmSpec, container: &ContainerSpec) -> v1::ContainerSpec {
-    let mount = |Mount { volume, path, read_only }| v1::ContainerMount {
+    let mount = |Mount { volume, path, read_only, folder_digest }| v1::ContainerMount {
         volume: volume_name(state, volume),
         path,
         read_only,
         size_bytes: 0,
+        folder_digest,
     };
     let file = |ContainerFile { path, sha256, mode, .. }| v1::ContainerFile {
         path,

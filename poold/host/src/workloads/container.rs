@@ -26,6 +26,7 @@ pub(super) fn complete(state: &PoolState, vm: &Vm, files: &ImageFiles, config: &
             path: mount.path.clone(),
             read_only: mount.read_only,
             is_new: state.is_empty_volume(mount.volume),
+            folder_digest: mount.folder_digest.clone(),
         })
     };
     let mut mounts: Vec<Mount> = container.mounts.iter().filter_map(mount).collect();

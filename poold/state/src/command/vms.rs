@@ -396,6 +396,9 @@ pub struct SetVm {
     /// The content of a container's new files.
     #[serde(default, skip_serializing_if = "is_default")]
     pub texts: Vec<SeedText>,
+    /// The removed disks that stay in the guest until its next boot; `None` leaves them as they are.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub disks_until_boot: Option<Vec<VolumeId>>,
 }
 
 /// The reason why a VM's process ended without being restarted.

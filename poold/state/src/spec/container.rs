@@ -65,6 +65,9 @@ pub struct Mount {
     pub volume: VolumeId,
     pub path: String,
     pub read_only: bool,
+    /// If the volume is the copy of a client's folder, the digest of the files that it should have.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub folder_digest: String,
 }
 
 /// A mount whose volume is still to be created.
@@ -75,6 +78,9 @@ pub struct NewMount {
     pub size: ByteCount,
     pub path: String,
     pub read_only: bool,
+    /// If the volume is the copy of a client's folder, the digest of the files that it should have.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub folder_digest: String,
 }
 
 /// A file that is written into the container at each boot.

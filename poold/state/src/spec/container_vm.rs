@@ -81,8 +81,13 @@ impl VmSpec {
     /// Mounts the `volumes` that were created for `mounts`.
     pub(crate) fn add_mounts(&mut self, mounts: &[NewMount], volumes: &[VolumeId]) {
         let Some(container) = &mut self.container else { return };
-        for (NewMount { path, read_only, .. }, volume) in mounts.iter().zip(volumes) {
-            container.mounts.push(Mount { volume: *volume, path: path.clone(), read_only: *read_only });
+        for (NewMount { path, read_only, folder_digest, .. }, volume) in mounts.iter().zip(volumes) {
+            container.mounts.push(Mount {
+                volume: *volume,
+                path: path.clone(),
+                read_only: *read_only,
+                folder_digest: folder_digest.clone(),
+            });
             self.disks.push((*volume).into());
         }
     }

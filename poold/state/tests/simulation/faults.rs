@@ -192,6 +192,7 @@ impl World {
             to,
             seed: None,
             texts: Vec::new(),
+            disks_until_boot: None,
         })))
     }
 

@@ -94,6 +94,9 @@ impl Container {
 }
 
 fn start(request: v1::StartExecRequest) -> Request {
+    if !request.folder_path.is_empty() {
+        return Request::StartFolder { session: request.session, path: request.folder_path };
+    }
     let v1::StartExecRequest { session, command, env, user, workdir, terminal, copy_to, copy_from, .. } =
         request;
     let terminal = terminal.map(size);

@@ -231,6 +231,7 @@ fn wait_of(request: &Request) -> Duration {
         | Request::Read { wait_ms, .. }
         | Request::Write { wait_ms, .. } => Duration::from_millis(*wait_ms),
         Request::Start { .. }
+        | Request::StartFolder { .. }
         | Request::Close { .. }
         | Request::ReadClock
         | Request::AdjustClock { .. }

@@ -2,4 +2,5 @@
 
 mod commands;
 mod daily;
+mod folders;
 mod streams;

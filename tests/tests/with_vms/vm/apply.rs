@@ -41,8 +41,8 @@ fn a_dry_run_names_the_settings_that_the_pool_then_reports_as_pending() -> Resul
     }
     let again = apply(&pool, &pool.vm("web")?.to_string(), &[])?.ok()?;
     ensure!(again.json()?["items"][0]["action"] == "unchanged" && again.stderr.is_empty(), "{again:?}");
-    let pruned =
-        apply(&pool, "{kind: Vm, name: db, vcpus: 1, memory: 64MiB}", &["--prune"])?.expect_code(4)?;
+    let pruned = apply(&pool, "{kind: Vm, name: db, vcpus: 1, memory: 64MiB}", &["--prune", "--all"])?
+        .expect_code(4)?;
     ensure!(pruned.stderr.contains("VM_NOT_STOPPED") && pool.vm("db").is_err(), "{pruned:?}");
 
     pool.run("vm pause web")?;
@@ -52,4 +52,33 @@ fn a_dry_run_names_the_settings_that_the_pool_then_reports_as_pending() -> Resul
     }
     assert_eq!(pool.vm("web")?["disks"], json!(["a", "b", "c"]));
     Ok(())
+}
+
+#[test]
+fn an_unlisted_disk_stays_in_the_guest_until_its_next_boot_unless_it_is_unplugged() -> Result<()> {
+    let _turn = in_turn();
+    let pool = Pool::builder().hosts(2).timing(Timing::Fast).start()?;
+    pool.import_probe()?;
+    for volume in ["a", "b", "c", "d"] {
+        pool.create_volume(volume, "16MiB", 1)?;
+    }
+    let web = |disks: &str| {
+        format!(
+            "{{kind: Vm, name: web, vcpus: 1, memory: 64MiB, kernel: probe, cmdline: {PROBE_LIGHT}, disks: [{disks}], power: running}}"
+        )
+    };
+    let effect = |output: Output| anyhow::Ok(output.ok()?.json()?["items"][0]["fields"][0]["effect"].clone());
+    let has_disks = |disks: Value| {
+        wait_for(PATIENCE, &format!("the guest has {disks}"), || Ok(pool.vm("web")?["disks"] == disks))
+    };
+    apply(&pool, &web("a, b, c, d"), &[])?.ok()?;
+    assert_eq!(effect(apply(&pool, &web("a, d"), &[])?)?, "reboot");
+    assert_eq!(effect(apply(&pool, &web("a"), &["--unplug"])?)?, "hot-plug");
+    // The probe guest ejects no disk. Force takes all that it has been asked to eject, and so shows which those are.
+    pool.run("vm set web --remove-disk c --force")?;
+    has_disks(json!(["a", "b"]))?;
+    pool.run("vm migrate web")?;
+    assert_eq!(pool.vm("web")?["disks"], json!(["a", "b"]));
+    pool.run("vm reboot web --force")?;
+    has_disks(json!(["a"]))
 }

@@ -64,7 +64,7 @@ fn the_example_of_the_manual_applies_and_so_does_its_printed_form() -> Result<()
     for text in
         [&export, &printed(&pool, &shows, "yaml")?.join("---\n"), &printed(&pool, &shows, "json")?.concat()]
     {
-        assert_eq!(changes_nothing(&pool, text, "--prune")?.ok()?.stderr, "");
+        assert_eq!(changes_nothing(&pool, text, "--prune --all")?.ok()?.stderr, "");
     }
     let relabelled =
         "[{kind: Vm, name: web1, labels: {env: dev}}, {kind: Volume, name: web1-disk0, labels: {env: prod}}]";

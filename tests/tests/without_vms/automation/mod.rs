@@ -2,6 +2,7 @@
 
 mod apply;
 mod inventory;
+mod owners;
 mod prune;
 mod support;
 mod teams;

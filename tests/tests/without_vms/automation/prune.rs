@@ -31,13 +31,16 @@ fn pruning_spares_objects_that_are_protected_in_use_or_of_other_kinds() -> Resul
     fs::write(pool.dir().join("git/empty.yaml"), "")?;
     refused(&pool, &text, "-f git --prune", (2, "empty.yaml: it has no objects"))?;
     fs::rename(pool.dir().join("git/empty.yaml"), pool.dir().join("git/.hidden.yaml"))?;
+    refused(&pool, &text, "--prune", (2, "the files have no set"))?;
     refused(&pool, &text, "--prune --selector=", (2, "empty"))?;
-    ensure!(changes_nothing(&pool, &text, "--prune --dry-run")?.ok()?.stdout.contains("vm old: to delete"));
+    ensure!(
+        changes_nothing(&pool, &text, "--prune --all --dry-run")?.ok()?.stdout.contains("vm old: to delete")
+    );
 
     converges(&pool, &text, "--prune -l env=test")?;
     assert_eq!([names(&pool, "vm")?, names(&pool, "net")?], ["old safe web", "dmz lan unused"]);
     assert_eq!(names(&pool, "volume")?, "data safe-disk0 spare test-disk0");
-    let pruned = converges(&pool, &text.replace("web", "web, disks: [data]"), "-f git --prune")?;
+    let pruned = converges(&pool, &text.replace("web", "web, disks: [data]"), "-f git --prune --all")?;
     ensure!(pruned.stdout.contains("vm safe: kept, since it is protected"), "{pruned:?}");
     assert_eq!([names(&pool, "vm")?, names(&pool, "net")?], ["safe web", "dmz lan"]);
     assert_eq!([names(&pool, "volume")?, names(&pool, "group")?], ["data logs safe-disk0", "all"]);
@@ -51,7 +54,7 @@ fn a_limited_token_applies_and_prunes_only_its_own_objects() -> Result<()> {
     import_template(&pool)?;
     converges(&pool, &format!("[{{{VM}, name: other}}, {{kind: Network, name: lan, bridge: br-lan}}]"), "")?;
     run(&pool, "user token create admin --role operator --selector team=web --out team.toml")?.ok()?;
-    let options = "--config team.toml --prune";
+    let options = "--config team.toml --prune --all";
     let text = format!(
         "- {{{VM}, name: web, template: debian-12, disk_size: 2MiB, disks: [data], nics: [lan], labels: {{env: prod}}}}
 - {{kind: Volume, name: data, size: 1MiB}}\n"
@@ -92,7 +95,9 @@ fn boot_disks_claims_and_safety_copies_stay_and_pruned_volumes_can_be_restored()
     fs::write(pool.dir().join("git/a.yaml"), volumes(&["data"]))?;
     fs::write(pool.dir().join("git/b.ymal"), volumes(&["spare"]))?;
     ensure!(
-        converges(&pool, &vms("disks: [data]", ""), "-f git --prune")?.stderr.contains("b.ymal: skipped")
+        converges(&pool, &vms("disks: [data]", ""), "-f git --prune --all")?
+            .stderr
+            .contains("b.ymal: skipped")
     );
     assert_eq!(names(&pool, "volume")?, "data data-old db-disk0 db-disk0-old idle used vault");
     assert_eq!(
@@ -123,7 +128,7 @@ fn a_named_set_prunes_only_what_it_alone_owns() -> Result<()> {
         ["a b both manual", "", ""]
     );
     converges(&pool, &volume("b"), "--set two --prune")?;
-    converges(&pool, &volume("c"), "--prune")?;
+    converges(&pool, &volume("c"), "--prune --all")?;
     assert_eq!(names(&pool, "volume")?, "a b c");
     pool.run("volume trash purge both")?;
     assert_eq!(pool.items(&["volume", "trash", "list"])?.len(), 2);

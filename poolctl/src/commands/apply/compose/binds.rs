@@ -1,7 +1,13 @@
 //! Finds the substitute for a bind mount, since a container that migrates can't mount a path of its host.
 
 use super::project::{Mapped, Project};
-use crate::commands::{apply::input::Node, container::values::CONTENT_BYTES_MAX};
+use crate::commands::{
+    apply::{
+        folder::{PLACEHOLDERS, Scan},
+        input::Node,
+    },
+    container::values::CONTENT_BYTES_MAX,
+};
 use proto::limits::pool::{CONTAINER_FILES_BYTES_MAX, CONTAINER_FILES_MAX};
 use serde::Serialize;
 use std::{
@@ -12,8 +18,6 @@ use std::{
 
 /// Maximum number of files and folders that are visited for one mount.
 const ENTRIES_MAX: usize = 4 * CONTAINER_FILES_MAX;
-/// Files that only keep an empty folder in Git.
-const PLACEHOLDERS: [&str; 3] = [".gitkeep", ".keep", ".gitignore"];
 pub const USE_A_VOLUME: &str =
     "put the files into the image, or name a volume and fill it with `poolctl container cp`";
 
@@ -33,8 +37,8 @@ pub struct Mount<'a> {
 
 pub enum Substitute {
     Files(Vec<File>),
-    /// A new volume for this absent or empty folder.
-    Volume(PathBuf),
+    /// A volume for this folder, with the files to copy into it.
+    Volume(PathBuf, Option<Scan>),
 }
 
 pub fn fit(files: &[File]) -> bool {
@@ -59,6 +63,13 @@ pub fn substitute(project: &Project, mount: &Mount) -> Mapped<Substitute> {
     if source.starts_with('~') || source.starts_with('/') && !is_inside {
         return refuse("is a path of the host", USE_A_VOLUME);
     }
+    // A writable folder must be a volume whatever it holds now, or a new file would unmount the container's data.
+    if !is_read_only && path.is_dir() {
+        return match Scan::of(&path) {
+            Ok(scan) => Ok(Substitute::Volume(path, scan)),
+            Err(problem) => refuse(&problem, USE_A_VOLUME),
+        };
+    }
     let exists = !matches!(path.try_exists(), Ok(false));
     let files = if exists { copy(project, mount, &path)? } else { Vec::new() };
     if !files.is_empty() {
@@ -73,7 +84,7 @@ pub fn substitute(project: &Project, mount: &Mount) -> Mapped<Substitute> {
     if !exists && (is_read_only || names_file || !is_inside) {
         return refuse("does not exist", "create the file or the folder, or name a volume");
     }
-    Ok(Substitute::Volume(path))
+    Ok(Substitute::Volume(path, None))
 }
 
 /// Reads a file, or the files below a folder.

@@ -74,7 +74,13 @@ impl Volumes {
             "volume" if mount.source.is_empty() => derived_name(&vm.name, mount.target),
             "volume" => self.named(project, &mount, vm)?,
             "bind" => match binds::substitute(project, &mount)? {
-                Substitute::Volume(folder) => self.for_folder(project, &mount, folder, &vm.name)?,
+                Substitute::Volume(folder, scan) => {
+                    let volume = self.for_folder(project, &mount, folder, &vm.name)?;
+                    vm.folders.extend(
+                        scan.map(|scan| scan.into_folder(mount.source, mount.target, &volume).into()),
+                    );
+                    volume
+                }
                 Substitute::Files(copies) => {
                     files.extend(copies);
                     return Ok(None);
@@ -136,7 +142,7 @@ impl Volumes {
             return Err(project.refuse(
                 node,
                 format!("the folder {source} can't be shared with {user}"),
-                UNSHARE,
+                "mount it with `:ro` if no service writes there; otherwise give each service its own folder",
             ));
         }
         if let Some((other, _)) = self

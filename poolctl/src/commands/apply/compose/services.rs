@@ -30,7 +30,8 @@ pub fn expand(file: &ComposeFile, options: &ComposeOptions, environment: Values,
         let cause = format!("project {} has a second file, but files are not merged", project.name);
         project.refuse(&project.root, cause, "docker compose -f A -f B config | poolctl apply -f -");
     } else {
-        input.manifests.extend(manifests(&project, options).unwrap_or_default());
+        let own = |manifest| Manifest { project: Some(project.name.clone()), ..manifest };
+        input.manifests.extend(manifests(&project, options).into_iter().flatten().map(own));
         input.projects.push(project.name.clone());
     }
     input.errors.extend(project.take_errors());

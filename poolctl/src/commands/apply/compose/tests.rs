@@ -78,7 +78,7 @@ fn the_rendered_file_has_the_same_settings_and_no_secret() {
 #[test]
 fn dependencies_start_in_an_earlier_phase() {
     let current = Current::default();
-    let steps = plan::make(shop().manifests, &current, None, None).unwrap();
+    let steps = plan::make(shop().manifests, &current, None, Default::default()).unwrap();
     let [.., db, app] = &steps[..] else { panic!("{steps:?}") };
     assert_eq!((&*db.name, &*app.name, db.action), ("shop-db", "shop-app", Action::Start));
     assert!(db.phase < app.phase && !json!(steps).to_string().contains("hunter2"));

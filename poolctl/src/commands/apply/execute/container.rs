@@ -4,7 +4,7 @@ use crate::{
     client::{call, new_meta},
     commands::{
         apply::{
-            schema::{CONTENTS, FILES, IMAGE, MOUNTS},
+            schema::{CONTENTS, FILES, FOLDER_DIGEST, IMAGE, MOUNTS},
             settings::Settings,
             step::{Action, Step},
         },
@@ -47,6 +47,7 @@ pub fn spec(wanted: &Settings) -> v1::ContainerSpec {
         path: field(mount, "path"),
         read_only: field(mount, "read_only"),
         size_bytes: field(mount, "size_bytes"),
+        folder_digest: field(mount, FOLDER_DIGEST),
     };
     let file = |file| {
         let path: String = field(file, "path");

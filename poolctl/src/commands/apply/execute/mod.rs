@@ -1,12 +1,14 @@
 //! Carries out a plan, phase by phase. A failure lets its phase finish and skips the later ones.
 
 mod container;
+mod folders;
 mod objects;
 mod readiness;
 mod vm;
 
 use super::{
     schema::Kind,
+    sets,
     step::{Action, Outcome, Phase, Step},
 };
 use crate::{
@@ -14,6 +16,7 @@ use crate::{
     session::Session,
     wait,
 };
+pub use folders::rehearse as compare_folders;
 use proto::{TaskId, v1};
 pub use vm::rehearse;
 
@@ -25,26 +28,42 @@ pub async fn run(steps: &mut [Step], session: &mut Session) -> Vec<Failure> {
     };
     for phase in steps.chunk_by_mut(|a, b| a.phase == b.phase) {
         let (is_skipped, mut tasks) = (!failures.is_empty(), Vec::new());
-        for step in phase {
+        for step in phase.iter_mut() {
             if step.action.is_change() && (is_skipped || is_cut_off(&failures)) {
                 end(step, Outcome::Skipped, session);
                 continue;
             }
             match begin(step, session).await {
-                Ok(Some(task)) => tasks.push((step, TaskId(task.id))),
+                Ok(task) if task.is_some() || step.boots_container() => {
+                    tasks.push((step, task.map(|task| TaskId(task.id))));
+                }
                 result => failures.extend(record(step, result.map(drop), session)),
             }
         }
+        // A container waits for its folders only for a while, so they are copied before any process is waited for.
+        let mut ended = Vec::new();
+        let mut lost_quorum = failures.last().filter(|failure| failure.exit == Exit::NoQuorum).cloned();
         for (step, task) in tasks {
             let object = format!("vm {}", step.name);
-            let mut result = match failures.last().filter(|failure| failure.exit == Exit::NoQuorum) {
-                Some(failure) => Err(Failure {
+            let mut result = match (task, &lost_quorum) {
+                (Some(task), Some(failure)) => Err(Failure {
                     object,
                     cause: format!("the result of {task} is unknown"),
                     ..failure.clone()
                 }),
-                None => wait::task(&session.client, task, &object, &format!("waiting for {object}")).await,
+                (Some(task), None) => {
+                    wait::task(&session.client, task, &object, &format!("waiting for {object}")).await
+                }
+                (None, _) => Ok(()),
             };
+            if result.is_ok() && step.boots_container() {
+                result = folders::copy(step, session).await;
+            }
+            lost_quorum =
+                result.clone().err().filter(|failure| failure.exit == Exit::NoQuorum).or(lost_quorum);
+            ended.push((step, result));
+        }
+        for (step, mut result) in ended {
             if result.is_ok() && step.boots_container() {
                 result = readiness::wait_for_process(step, &session.client).await;
             }
@@ -52,6 +71,10 @@ pub async fn run(steps: &mut [Step], session: &mut Session) -> Vec<Failure> {
                 vm::warn_of_power_cut(&step.name, &session.client).await;
             }
             failures.extend(record(step, result, session));
+        }
+        // Recording owners after each phase keeps them if the run is interrupted while it waits for a container.
+        if !is_cut_off(&failures) {
+            failures.extend(sets::record(phase, &session.client).await.err());
         }
     }
     failures

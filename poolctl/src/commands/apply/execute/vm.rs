@@ -9,7 +9,7 @@ use crate::{
     commands::{
         apply::{
             current::{Current, if_permitted},
-            schema::{IMAGE, Kind, METADATA},
+            schema::{FOLDERS, IMAGE, Kind, METADATA},
             settings::{NicSettings, Settings, list_edits},
             step::{Phase, Step},
         },
@@ -104,9 +104,11 @@ fn spec(wanted: &Settings) -> v1::VmSpec {
 }
 
 fn changes_spec(step: &Step) -> bool {
-    step.changed()
-        .iter()
-        .any(|key| !METADATA.contains(key) && *key != "disk_size_bytes" && !key.starts_with("container."))
+    step.changed().iter().any(|key| {
+        !METADATA.contains(key)
+            && !["disk_size_bytes", FOLDERS].contains(key)
+            && !key.starts_with("container.")
+    })
 }
 
 /// Lets the pool validate a VM's settings, by planning a VM without the devices, which may not exist yet.
@@ -211,6 +213,7 @@ pub async fn change(step: &Step, wanted: &Settings, client: &Client) -> Result<(
                 ..spec(wanted)
             }),
             remove_disks,
+            keep_disks_until_boot: step.keeps_disks,
             change_nics: nic_changes(&current.nic_settings(), kept_nics),
             remove_nics: remove_nics.into_iter().map(|nic| nic.mac).collect(),
             eject: current.names("pc.cdroms").into_iter().filter(|image| !cdroms.contains(image)).collect(),

@@ -6,7 +6,7 @@ use crate::{
         apply::{
             current::Current,
             manifest::Manifest,
-            schema::{CONTENTS, FILES, IMAGE, MOUNTS},
+            schema::{CONTENTS, FILES, FOLDER_DIGEST, IMAGE, MOUNTS},
             settings::Settings,
         },
         container::pull::archive_path,
@@ -14,7 +14,7 @@ use crate::{
     },
     failure::Failure,
 };
-use proto::v1;
+use proto::{defaults::CONTAINER_DISK_DEFAULT, v1};
 use serde_json::{Map, Value};
 
 pub fn complete(manifest: &mut Manifest, before: &Settings, current: &Current) -> Result<(), Failure> {
@@ -42,6 +42,7 @@ pub fn complete(manifest: &mut Manifest, before: &Settings, current: &Current) -
             .parse::<oci::Reference>()
             .map_err(|error| manifest.invalid(IMAGE, format!("image: {error}")))?;
     }
+    folder_digests(manifest, before, current);
     disks(manifest, before, current);
     files(manifest, before)?;
     rules::ignore_order(&mut manifest.settings, before, "container.secrets");
@@ -73,6 +74,25 @@ fn keep_image_volumes(wanted: &mut Settings, before: &Settings, vm: &v1::Vm) {
         }
     }
     wanted.set(MOUNTS, mounts);
+}
+
+/// Gives the mounts of local folders their digests, and their new volumes enough space. Other mounts keep the digest that they
+/// have, since the files may be on another client.
+fn folder_digests(manifest: &mut Manifest, before: &Settings, current: &Current) {
+    let mounts = manifest.settings.0.get_mut(MOUNTS).and_then(Value::as_array_mut);
+    for mount in mounts.into_iter().flatten().filter_map(Value::as_object_mut) {
+        let folder = manifest.folders.iter().find(|folder| mount["volume"] == folder.volume);
+        let present = before.items(MOUNTS).iter().find(|present| present["volume"] == mount["volume"]);
+        let kept =
+            present.filter(|_| mount["read_only"] != true).and_then(|present| present.get(FOLDER_DIGEST));
+        mount.remove(FOLDER_DIGEST);
+        let digest = folder.map(|folder| folder.digest.as_str().into()).or_else(|| kept.cloned());
+        mount.extend(digest.map(|digest| (FOLDER_DIGEST.to_owned(), digest)));
+        if let Some(folder) = folder.filter(|folder| !current.volumes.contains_key(&folder.volume)) {
+            let size = (2 * folder.stored_bytes()).next_multiple_of(1 << 30);
+            mount.extend((size > CONTAINER_DISK_DEFAULT.0).then(|| ("size_bytes".to_owned(), size.into())));
+        }
+    }
 }
 
 /// Drops `disks`, which follows from the image and the mounts, and the sizes of volumes that exist.

@@ -11,10 +11,20 @@ use crate::{
     failure::Failure,
 };
 use proto::{
+    Feature,
     settings::{Rule, TakesEffect},
     v1,
 };
 use std::collections::BTreeSet;
+
+/// When a disk that the files no longer list leaves a running guest.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum DiskRemoval {
+    /// The guest may have it mounted, and would lose its unwritten data.
+    #[default]
+    AtBoot,
+    HotUnplug,
+}
 
 /// Sets the effects of a step's differences. Fails for a change that needs a VM to be stopped.
 pub fn predict(
@@ -22,6 +32,7 @@ pub fn predict(
     step: &mut Step,
     current: &Current,
     booted: &BTreeSet<&str>,
+    removal: DiskRemoval,
 ) -> Result<(), Failure> {
     let is_on_network =
         |vm: &&v1::Vm| !vm.host.is_empty() && vm.nics.iter().any(|nic| nic.network == step.name);
@@ -55,10 +66,22 @@ pub fn predict(
         settings.for_each(|difference| difference.effect = Effect::Restart);
         return Ok(());
     }
+    let wanted = after.names("disks");
+    let unlisted =
+        before.names("disks").into_iter().find(|disk| !wanted.contains(disk) && vm.disks.contains(disk));
+    if let Some(disk) = unlisted.filter(|_| removal == DiskRemoval::AtBoot) {
+        if current.pool.feature_level < Feature::DeferredUnplug.level() {
+            let cause =
+                format!("disk `{disk}` can stay until the next boot only when all hosts are upgraded");
+            let remedy = "unmount it in the guest and pass --unplug, or give the VM `power: stopped`";
+            return Err(manifest.blocked("disks", "LEVEL_TOO_LOW", cause).with_remedy(remedy));
+        }
+        step.keeps_disks = true;
+    }
     let guest = Guest { vm, running: Settings::of(Kind::Vm, vm), before, after };
     step.pending.clone_from(&vm.pending);
     for Difference { field, effect, .. } in &mut step.fields {
-        *effect = guest.effect(field);
+        *effect = if *field == "disks" && step.keeps_disks { Effect::Reboot } else { guest.effect(field) };
         let name = Kind::Vm.rule(field).map_or(*field, Rule::name);
         step.pending.retain(|other| other != name);
         let is_part_of_machine = field.starts_with("pc.") && vm.pc.is_none();

@@ -20,15 +20,17 @@ use super::{
     step::{Action, Phase, Step},
 };
 use crate::failure::{Exit, Failure};
-use proto::labels::Selector;
 use std::collections::{BTreeMap, BTreeSet};
+
+pub use effects::DiskRemoval;
+pub use prune::Pruning;
 
 /// Plans a run. `prune` selects the objects that may be deleted.
 pub fn make(
     mut manifests: Vec<Manifest>,
     current: &Current,
-    prune: Option<&Selector>,
-    set: Option<&str>,
+    prune: Option<&Pruning>,
+    removal: DiskRemoval,
 ) -> Result<Vec<Step>, Vec<Failure>> {
     manifests.retain(|manifest| is_managed(manifest, current));
     let vms = || manifests.iter().filter(|manifest| manifest.kind == Kind::Vm);
@@ -40,15 +42,15 @@ pub fn make(
     }
     let declared = manifests.iter().map(|manifest| (manifest.kind.word(), manifest.name.clone()));
     let declared = declared.chain(own_disks.keys().map(|disk| (Kind::Volume.word(), disk.clone()))).collect();
-    let planner = Planner { current, declared, own_disks, booted };
+    let planner = Planner { current, declared, own_disks, booted, removal };
 
     let (mut steps, mut errors) = (Vec::new(), Vec::new());
     for manifest in &mut manifests {
         errors.extend(planner.add_steps(manifest, &mut steps).err());
     }
     if errors.is_empty() {
-        if let Some(selector) = prune {
-            steps.extend(prune::steps(&manifests, current, &planner.booted, selector, set)?);
+        if let Some(pruning) = prune {
+            steps.extend(prune::steps(&manifests, current, &planner.booted, pruning)?);
         }
         errors = devices::hand_over(&manifests, current, &planner.booted, &mut steps);
     }
@@ -65,6 +67,7 @@ struct Planner<'a> {
     own_disks: BTreeMap<String, u64>,
     /// The VMs that are booted and that this run does not stop.
     booted: BTreeSet<&'a str>,
+    removal: DiskRemoval,
 }
 
 impl Planner<'_> {
@@ -89,7 +92,7 @@ impl Planner<'_> {
         }?;
         self.check_references(manifest, &before)?;
         let mut step = Step::between(existing.map(|_| before), manifest, phase);
-        effects::predict(manifest, &mut step, current, booted)?;
+        effects::predict(manifest, &mut step, current, booted, self.removal)?;
         // A restart waits for the dependencies, unless another container may need a port or a volume that it releases.
         if manifest.depth() > 0
             && step.boots_container()
@@ -210,10 +213,16 @@ pub fn check_permitted(step: &Step, current: &Current) -> Result<(), Failure> {
         Action::Delete => "Delete",
         Action::Keep | Action::Unchanged => return Ok(()),
     };
-    if current.calls.contains(&format!("pool.v1.{:?}Service/{method}", step.kind)) {
+    let allows = |call: &str| current.calls.iter().any(|allowed| allowed == call);
+    let copies_files =
+        step.boots_container() && step.manifest.as_ref().is_some_and(|manifest| !manifest.folders.is_empty());
+    let cause = if !allows(&format!("pool.v1.{:?}Service/{method}", step.kind)) {
+        format!("your role does not allow you {} it", step.action.words()[0])
+    } else if copies_files && !allows("pool.v1.ExecService/Start") {
+        "your role does not allow you to copy the files of its folders".to_owned()
+    } else {
         return Ok(());
-    }
-    let cause = format!("your role does not allow you {} it", step.action.words()[0]);
+    };
     Err(step.locate(
         Failure::new(Exit::Denied, "PERMISSION_DENIED", "", cause).with_remedy("poolctl user whoami"),
     ))

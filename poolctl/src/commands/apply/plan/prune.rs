@@ -8,6 +8,7 @@ use crate::{
         settings::Settings,
         step::{Action, Phase, Step},
     },
+    commands::vm::container::settings_of,
     failure::{Exit, Failure},
 };
 use proto::{labels::Selector, v1};
@@ -52,13 +53,24 @@ impl<'a> Users<'a> {
     }
 }
 
+/// The objects that a run may delete.
+pub struct Pruning {
+    pub selector: Selector,
+    /// The set that must own them. Without one, they must belong to no set.
+    pub set: Option<String>,
+    /// Whether the set is that of a Compose project.
+    pub is_project: bool,
+    /// Whether volumes stay, as they do in Docker.
+    pub keeps_volumes: bool,
+}
+
 pub fn steps(
     manifests: &[Manifest],
     current: &Current,
     booted: &BTreeSet<&str>,
-    selector: &Selector,
-    set: Option<&str>,
+    pruning: &Pruning,
 ) -> Result<Vec<Step>, Vec<Failure>> {
+    let (selector, set) = (&pruning.selector, pruning.set.as_deref());
     let wanted: BTreeMap<_, _> = manifests.iter().map(|it| ((it.kind, &*it.name), &it.settings)).collect();
     let is_limited = !selector.is_empty() || !current.scope.is_empty();
     let kinds: BTreeSet<Kind> = manifests.iter().map(|it| it.kind).collect();
@@ -91,10 +103,21 @@ pub fn steps(
             && (kind.has_labels() || !is_limited)
             && selector.matches(&settings.get("labels"))
         {
-            let step = Step::new(kind, name, Action::Delete, Phase::Prune(Reverse(kind)));
+            let mut step = Step::new(kind, name, Action::Delete, Phase::Prune(Reverse(kind)));
+            // Release 0.4 gave a project the objects of all files that were applied together with it.
+            let is_foreign = pruning.is_project
+                && match kind {
+                    Kind::Vm => settings_of(&current.vms[name]).is_none(),
+                    other => !matches!(other, Kind::Network | Kind::Volume),
+                };
+            let is_root_disk = holder.is_some_and(|vm| vm.disks.first().is_some_and(|root| root == name));
+            let is_kept_data =
+                pruning.keeps_volumes && !is_root_disk && volume.is_some_and(|volume| !is_internal(volume));
             let is_replaced =
                 volume.is_some_and(|it| it.replaced) || kind == Kind::Vm && current.vms[name].replaced;
             let cause = reason_to_keep(settings, user, volume)
+                .or_else(|| is_foreign.then(|| "no Compose file can describe it".to_owned()))
+                .or_else(|| is_kept_data.then(|| "a project's volumes are never pruned".to_owned()))
                 .or_else(|| is_replaced.then(|| "it is the safety copy of a restore".to_owned()))
                 .or_else(|| others.first().map(|set| format!("set {set} owns it")))
                 .or_else(|| {
@@ -102,6 +125,9 @@ pub fn steps(
                         .filter(|_| !loses_vm)
                         .map(|vm| format!("it was a disk of vm {} until this run", vm.name))
                 });
+            if cause.is_none() || is_foreign || !others.is_empty() {
+                step.owners.leaves = own.into_iter().cloned().collect();
+            }
             let Some(cause) = cause else {
                 let is_recoverable = volume.is_some();
                 errors.extend(running.map(not_stopped));

@@ -26,7 +26,11 @@ fn effects(text: &str, current: &Current) -> Vec<Effect> {
     std::fs::write(&file, text).unwrap();
     let input = Input::read(&[file.path().to_owned()], &|_, _| {});
     assert_eq!(input.errors, []);
-    make(input.manifests, current, None, None).unwrap()[0].fields.iter().map(|it| it.effect).collect()
+    make(input.manifests, current, None, super::DiskRemoval::HotUnplug).unwrap()[0]
+        .fields
+        .iter()
+        .map(|it| it.effect)
+        .collect()
 }
 
 #[test]

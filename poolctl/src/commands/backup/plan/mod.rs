@@ -4,6 +4,7 @@ mod settings;
 pub(crate) mod values;
 
 use super::{TARGET_LIMIT, Waiting, end_of_tasks, find, not_found};
+use crate::commands::owners::show_owned;
 use crate::{
     batch,
     cells::{timestamp, words},
@@ -115,7 +116,7 @@ pub async fn run(command: PlanCommand, session: &mut Session) -> Result<(), Fail
         PlanCommand::Show(PlanNames { plans }) => {
             let list = call!(session.client, Plans, list, ListBackupPlansRequest::default()).await?;
             let show = async |session: &mut Session, name: String| {
-                session.output.show(find(&list.plans, "plan", &name, keys)?)
+                show_owned(session, "backup plan", find(&list.plans, "plan", &name, keys)?).await
             };
             batch::each(session, plans, show).await
         }

@@ -3,6 +3,8 @@
 mod pack;
 mod unpack;
 
+pub use pack::exact_content;
+
 use super::remote::{self, Input, PIECE_BYTES, Remote};
 use crate::{
     cells::printable,
@@ -125,7 +127,7 @@ async fn download(session: &Session, request: StartExecRequest, path: &str) -> R
 }
 
 /// Runs a copy's session, and turns the agent's messages into warnings or the failure.
-async fn transfer(
+pub async fn transfer(
     session: &Session,
     request: StartExecRequest,
     input: Input,

@@ -43,12 +43,15 @@ fn append(builder: &mut Builder<impl Write>, path: &Path, name: &Path) -> io::Re
             return fs::read_dir(path)?.map(|entry| Ok(entry?.file_name().into())).collect();
         }
         EntryType::Symlink => builder.append_link(&mut header, name, path.read_link()?)?,
-        EntryType::Regular => {
-            builder.append_data(&mut header, name, File::open(path)?.chain(Shrunk).take(metadata.len()))?
-        }
+        EntryType::Regular => builder.append_data(&mut header, name, exact_content(path, metadata.len())?)?,
         _ => warning(&format!("skipped {}: {SPECIAL}", path.display())),
     }
     Ok(Vec::new())
+}
+
+/// Returns the first `bytes` of a file. Reading them fails if the file has fewer.
+pub fn exact_content(path: &Path, bytes: u64) -> io::Result<impl Read + use<>> {
+    Ok(File::open(path)?.chain(Shrunk).take(bytes))
 }
 
 /// Follows a file's content, and fails if the file has ended before the size in its header.

@@ -2,6 +2,7 @@
 
 mod set;
 
+use crate::commands::owners::show_owned;
 use crate::{
     batch,
     cells::{timestamp, words},
@@ -167,7 +168,7 @@ pub async fn run(command: GroupCommand, session: &mut Session) -> Result<(), Fai
             let show = async |session: &mut Session, group: String| {
                 let request = GroupRef { r#ref: group };
                 let group = call!(session.client, GroupServiceClient, show, request).await?;
-                session.output.show(&group)
+                show_owned(session, "group", &group).await
             };
             batch::each(session, groups, show).await
         }

@@ -218,7 +218,16 @@ impl Change<'_> {
         let from = self.state.vm(vm)?.spec.clone();
         let mut to = from.clone();
         edit(&mut to);
-        self.set_vm(&SetVm { vm, name: None, from, to, seed: None, texts: Vec::new() }).map(drop)
+        self.set_vm(&SetVm {
+            vm,
+            name: None,
+            from,
+            to,
+            seed: None,
+            texts: Vec::new(),
+            disks_until_boot: None,
+        })
+        .map(drop)
     }
 
     /// Hands a volume's name, metadata, plans and repositories to its successor. It keeps its serial number and its owners.

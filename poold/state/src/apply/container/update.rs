@@ -214,6 +214,7 @@ impl Change<'_> {
             to,
             seed: None,
             texts: Vec::new(),
+            disks_until_boot: None,
         })
         .map(drop)
     }

@@ -127,7 +127,13 @@ impl Change<'_> {
         container: &ContainerSpec,
         requested: &[NewMount],
     ) -> Result<Vec<NewMount>, Rejection> {
-        let unnamed = |path| NewMount { name: None, size: CONTAINER_DISK_DEFAULT, path, read_only: false };
+        let unnamed = |path| NewMount {
+            name: None,
+            size: CONTAINER_DISK_DEFAULT,
+            path,
+            read_only: false,
+            folder_digest: String::new(),
+        };
         let mut mounts = requested.to_vec();
         mounts.extend(container.uncovered_volumes(requested).into_iter().map(unnamed));
         container.check(&mounts)?;

@@ -48,7 +48,15 @@ impl Change<'_> {
         self.create_volume(&name, size, None)?;
         self.volume_mut(volume)?.created_with = Some(id);
         to.disks.push(volume.into());
-        self.set_vm(&SetVm { vm: id, name: None, from, to, seed: None, texts: Vec::new() })
+        self.set_vm(&SetVm {
+            vm: id,
+            name: None,
+            from,
+            to,
+            seed: None,
+            texts: Vec::new(),
+            disks_until_boot: None,
+        })
     }
 
     /// Deletes a VM and the disks that were created with it, including the disk snapshots that belong to the VM's

@@ -56,7 +56,10 @@ impl Vm {
         let machine = self.running_spec();
         let removable = machine.disk_volumes().filter(|disk| machine.disk_model(*disk) == DiskModel::Virtio);
         let removable = removable.filter(|disk| !machine.is_container_disk(*disk));
-        removable.filter(move |disk| !wanted.contains(disk) || pulled.contains(disk))
+        removable.filter(move |disk| {
+            let stays = wanted.contains(disk) || self.disks_until_boot.contains(disk);
+            !stays || pulled.contains(disk)
+        })
     }
 
     /// Returns the configured NICs that are still to be hot-plugged.

@@ -45,6 +45,11 @@ impl Change<'_> {
         let vm = self.vm_mut(id)?;
         vm.firmware_volume = vm.firmware_volume.or(spec.firmware_volume());
         vm.set_desired_spec(spec);
+        let mut staying = set.disks_until_boot.clone().unwrap_or_else(|| vm.disks_until_boot.clone());
+        staying.retain(|disk| {
+            vm.running_spec().disks.contains(&(*disk).into()) && !vm.spec.disks.contains(&(*disk).into())
+        });
+        vm.disks_until_boot = staying;
         if changes.iter().any(|(setting, _)| *setting == Setting::Cluster) {
             // Clear the VM's home (the drained host that it would return to), because that host is in the VM's previous
             // cluster.

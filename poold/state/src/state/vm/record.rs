@@ -116,6 +116,12 @@ pub struct Vm {
     /// The memory size at boot, if hot-plug has changed it since.
     #[serde(default, skip_serializing_if = "is_default")]
     pub boot_memory: Option<ByteCount>,
+    /// Removed disks that are not hot-unplugged, because the guest may still use them. They leave at its next boot.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub disks_until_boot: Vec<VolumeId>,
+    /// The reason why the process with this epoch does not enforce the VM's whole network policy.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub policy_problem: Option<(Epoch, String)>,
     /// The volume with the UEFI variables and the TPM's state. The VM keeps it while its settings need neither.
     #[serde(default, skip_serializing_if = "is_default")]
     pub firmware_volume: Option<VolumeId>,
@@ -304,6 +310,8 @@ impl Vm {
             memory: None,
             went_back: 0,
             boot_memory: None,
+            disks_until_boot: Vec::new(),
+            policy_problem: None,
             firmware_volume: None,
             libtpms: None,
             viewer_epoch: None,

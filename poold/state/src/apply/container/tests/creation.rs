@@ -83,6 +83,7 @@ fn only_a_volume_that_never_held_data_may_be_formatted() {
         volume,
         path: path.into(),
         read_only: false,
+        folder_digest: String::new(),
     });
     pool.complete(pool.new_container("web", |new| {
         let container = ContainerSpec { mounts: mounts.into(), ..settings(&mut new.spec).clone() };

@@ -24,7 +24,13 @@ use types::{
 };
 
 pub(crate) fn new_mount(name: &str, path: &str) -> NewMount {
-    NewMount { name: Some(name.into()), size: ByteCount(GIB), path: path.into(), read_only: false }
+    NewMount {
+        name: Some(name.into()),
+        size: ByteCount(GIB),
+        path: path.into(),
+        read_only: false,
+        folder_digest: String::new(),
+    }
 }
 
 fn settings(spec: &mut VmSpec) -> &mut ContainerSpec {

@@ -33,7 +33,7 @@ pub(super) fn command(pool: &Pool, (_, a, b, c): Roll) -> Command {
         }
         _ => {
             let volume = pick(&state.volumes.keys().copied().collect::<Vec<_>>(), c, VolumeId(9_999));
-            settings.mounts.push(Mount { volume, path, read_only: false });
+            settings.mounts.push(Mount { volume, path, read_only: false, folder_digest: String::new() });
         }
     }
     let command = match a % 10 {

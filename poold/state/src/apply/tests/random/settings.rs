@@ -147,5 +147,13 @@ fn vm(pool: &Pool, vm: VmId, a: u8, b: u8) -> Command {
     }
     let from = if a == 255 { VmSpec::default() } else { from };
     let name = (a < 16).then(|| format!("m{b}"));
-    Command::Vm(VmCommand::SetVm(Box::new(SetVm { vm, name, from, to, seed: None, texts: Vec::new() })))
+    Command::Vm(VmCommand::SetVm(Box::new(SetVm {
+        vm,
+        name,
+        from,
+        to,
+        seed: None,
+        texts: Vec::new(),
+        disks_until_boot: None,
+    })))
 }

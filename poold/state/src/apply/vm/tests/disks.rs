@@ -36,8 +36,15 @@ fn the_name_of_a_deleted_or_renamed_vm_can_be_used_again() {
     assert_eq!(pool.disk(vm).name, "web-disk0-2");
 
     let spec = pool.vm(vm).spec.clone();
-    let rename =
-        SetVm { vm, name: Some("old".into()), from: spec.clone(), to: spec, seed: None, texts: Vec::new() };
+    let rename = SetVm {
+        vm,
+        name: Some("old".into()),
+        from: spec.clone(),
+        to: spec,
+        seed: None,
+        texts: Vec::new(),
+        disks_until_boot: None,
+    };
     pool.accept(VmCommand::SetVm(rename.into()).into());
     pool.accept(VmCommand::CloneVm { vm, name: "web".into(), disks: DiskCloning::Linked }.into());
     settle(&mut pool);

@@ -72,6 +72,7 @@ fn set_seed(pool: &Pool, vm: VmId, seed: SeedChange) -> Command {
         to: spec,
         seed: Some(seed),
         texts: Vec::new(),
+        disks_until_boot: None,
     }))
     .into()
 }

@@ -6,6 +6,7 @@ use anyhow::{Context as _, Result};
 use nix::unistd::syncfs;
 use std::fs::{self, File};
 use std::io::Read as _;
+use std::path::{Path, PathBuf};
 
 /// The subfolder that the container sees, because PostgreSQL and others refuse a folder with `lost+found`.
 const DATA: &str = "_data";
@@ -47,11 +48,16 @@ pub fn format(device: &str) -> Result<()> {
         .context("can't format it")
 }
 
+/// Returns the folder that [`content`] has chosen.
+pub fn data_of(top: &Path) -> PathBuf {
+    Some(top.join(DATA)).filter(|data| data.exists()).unwrap_or_else(|| top.to_owned())
+}
+
 /// Returns the folder that the container sees of the file system at `top`. As in Docker, an empty one first gets the
-/// content, owner and permissions of the image's `path`. A file system that was filled elsewhere is used as a whole.
-pub fn content(top: &str, path: &str) -> Result<String> {
+/// content, owner and permissions of the image's `path`, if given. A file system that was filled elsewhere is used as a whole.
+pub fn content(top: &str, path: Option<&str>) -> Result<String> {
     let (data, filling) = (format!("{top}/{DATA}"), format!("{top}/{FILLING}"));
-    let source = sys::resolve_in_root(path).ok().filter(|source| source.is_dir());
+    let source = path.and_then(|path| sys::resolve_in_root(path).ok()).filter(|source| source.is_dir());
     if fs::exists(&data)? {
         if fs::read_dir(&data)?.next().is_some() || source.iter().all(|source| sys::names(source).is_empty())
         {
