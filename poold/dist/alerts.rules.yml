@@ -280,8 +280,8 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: 'A VM runs in a process of an older release, which ignores its firewall and NIC options.'
-          description: 'Migrate the VM, or stop and start it.'
+          summary: 'A VM''s firewall or NIC options are not in force as they are set.'
+          description: 'Follow the problem that `poolctl vm show` names. Without one, migrate the VM.'
       - alert: PoolMachineTypeDeprecated
         expr: 'max by (alert) (pool_alerts{alert="machine-type-deprecated"}) > 0'
         for: 0s
@@ -290,3 +290,11 @@ groups:
         annotations:
           summary: 'VMs have a machine type that the QEMU of a host has deprecated.'
           description: 'Before you upgrade QEMU again, run `poolctl vm set --machine-type` and reboot them; suspend BitLocker first.'
+      - alert: PoolSingleCopy
+        expr: 'max by (alert) (pool_alerts{alert="single-copy"}) > 0'
+        for: 0s
+        labels:
+          severity: critical
+        annotations:
+          summary: 'Volumes that should have several replicas write to only one.'
+          description: 'Bring back the host or disk that `poolctl volume health` names, or add one.'

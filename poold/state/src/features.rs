@@ -13,7 +13,7 @@
 
 use crate::{
     GovernRejection, PoolState, Rejection,
-    command::{BackupCommand, Command, VmCommand},
+    command::{BackupCommand, Command, FirewallCommand, NetworkCommand, VmCommand},
     limits::{TEMPLATES_MAX, TEMPLATES_WITH_IMAGES_MAX, VM_DISKS_MAX, VM_MMIO_DISKS_MAX},
     replay::OldRule,
     spec::{PciBus, VmSpec},
@@ -92,6 +92,11 @@ impl Command {
         match self {
             Self::Vm(VmCommand::SetVm(set)) if set.disks_until_boot.is_some() => {
                 Some(Feature::DeferredUnplug)
+            }
+            Self::Network(NetworkCommand::Firewall(command))
+                if matches!(**command, FirewallCommand::PolicyProblem { .. }) =>
+            {
+                Some(Feature::ProtectionReports)
             }
             // The backup may be from a newer pool. The API checks the mounts of all other commands.
             Self::Backup(BackupCommand::Restored { vm: Some(vm), .. })

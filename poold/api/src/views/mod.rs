@@ -119,6 +119,7 @@ pub fn vm(state: &PoolState, vm: &Vm) -> v1::Vm {
         cmdline: machine.cmdline().to_owned(),
         ha: vm.ha().as_str().to_owned(),
         problem: pool_state::explain::problem(state, vm, unix_ms())
+            .or_else(|| vm.unenforced_policy().map(str::to_owned))
             .or_else(|| pool_state::explain::recent_recovery(vm, unix_ms()))
             .unwrap_or_default(),
         revision: state.revision,

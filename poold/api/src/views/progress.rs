@@ -56,6 +56,9 @@ pub fn volume(state: &PoolState, volume: &Volume, facts: &Facts) -> v1::Volume {
         // Show "syncing" instead of "unavailable": all replicas lost power, but the pool is about to reopen the volume
         // with their flushed data.
         None if view.health == UNAVAILABLE => view.health = "syncing".to_owned(),
+        None if pool_state::redundancy::writes_single_copy(state, volume) => {
+            view.problem = "only one replica gets its writes".to_owned();
+        }
         None => {}
     }
     view

@@ -31,6 +31,7 @@ mod migrations;
 mod network_policy;
 mod observe;
 mod offers;
+mod policy_message;
 mod schedule;
 mod suspend;
 mod trace;

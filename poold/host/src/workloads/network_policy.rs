@@ -1,28 +1,24 @@
 //! Sends each VM process the options and firewall rules of its NICs, and the names of its neighbours.
 
+use super::policy_message::{NicPolicy, of_nic};
 use crate::supervisor::{MachineError, ProcessKey, Supervisor};
-use pool_state::PoolState;
-use pool_state::state::{NicSpec, Vm};
+use pool_state::{PoolState, command::FirewallCommand, features::Feature, state::Vm};
 use poold_core::context::NodeContext;
-use proto::{MacAddress, traffic::format_all, v1};
+use proto::{MacAddress, v1};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::{sync::watch, time::sleep};
+use tokio::{
+    sync::watch,
+    time::{sleep, timeout},
+};
 
 /// The shortest pause between two updates of a process, which bounds the work while the state changes constantly.
 const INTERVAL_MIN: Duration = Duration::from_millis(100);
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-pub fn of_nic(state: &PoolState, vm: &Vm, nic: &NicSpec) -> v1::NicPolicy {
-    let groups = state.firewall_of(vm, nic.network).into_iter();
-    let firewall = groups.map(|it| v1::PeerGroup {
-        prefixes: format_all(it.prefixes),
-        inbound: format_all(it.inbound),
-        outbound: format_all(it.outbound),
-    });
-    v1::NicPolicy { options: Some((&vm.options_of(nic).enforced()).into()), firewall: firewall.collect() }
-}
+const TOO_LARGE: &str = "its firewall names too many addresses, so the rules with the most peers allow nothing: use subnets or \
+                         fewer different selectors";
 
 /// Keeps a task for each configured VM process, so that one that hangs delays no other.
 pub async fn run(context: NodeContext, supervisor: Supervisor) {
@@ -54,6 +50,7 @@ async fn follow(
     let (mut states, mut sent) = (context.consensus.watch(), None);
     // The last state for which `sent` is known to be right.
     let mut resolved: Option<Arc<PoolState>> = None;
+    let mut problem: Option<String> = None;
     loop {
         let state = states.borrow_and_update().clone();
         let previous = resolved.take().filter(|_| sent.is_some());
@@ -64,20 +61,35 @@ async fn follow(
         } else if let Some(vm) = vm
             && let Some(machine) = supervisor.machine(key)
         {
-            let nics = vm
-                .running_spec()
-                .nics
-                .iter()
-                .filter_map(|nic| Some((nic.mac?.to_string(), of_nic(&state, vm, nic))));
-            let policy = v1::NetworkPolicy { nics: nics.collect(), hosts: state.container_hosts(vm) };
+            let mut policy = v1::NetworkPolicy { hosts: state.container_hosts(vm), ..Default::default() };
+            problem = None;
+            for nic in &vm.running_spec().nics {
+                let NicPolicy { message, is_complete } = of_nic(&state, vm, nic);
+                policy.nics.extend(nic.mac.map(|mac| (mac.to_string(), message)));
+                problem = problem.or((!is_complete).then(|| TOO_LARGE.to_owned()));
+            }
             resolved = Some(state.clone());
             if sent.as_ref() != Some(&policy) {
                 let result = machine.set_network_policy(policy.clone()).await;
                 (has_failed, sent) = (result.is_err(), result.is_ok().then_some(policy));
                 if let Err(error @ (MachineError::Refused { .. } | MachineError::Failed { .. })) = result {
                     tracing::warn!(%error, "a network policy is not in force");
+                    problem = Some(format!(
+                        "its process keeps an older firewall; migrate or restart it: {:.200}",
+                        error.to_string()
+                    ));
                 }
             }
+        }
+        let is_current = |vm: &&Vm| vm.placement == Some(context.host) && vm.process_epoch() == key.epoch;
+        if let Some(vm) = vm.filter(is_current).filter(|vm| vm.unenforced_policy() != problem.as_deref())
+            && state.has_feature(Feature::ProtectionReports)
+        {
+            let report =
+                FirewallCommand::PolicyProblem { vm: vm.id, epoch: key.epoch, problem: problem.clone() };
+            // The next policy must not wait for a quorum. The state shows whether the report has to be repeated.
+            let _ = timeout(RETRY_INTERVAL, context.report(report.into())).await;
+            has_failed = true;
         }
         drop(state);
         sleep(INTERVAL_MIN).await;

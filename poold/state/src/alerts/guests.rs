@@ -26,6 +26,9 @@ pub(super) fn conditions(state: &PoolState) -> impl Iterator<Item = Condition> {
     let unfiltered = unfiltered.map(move |vm| {
         of_vm(AlertKind::PolicyUnenforced, vm, "its firewall and NIC options have no effect".into())
     });
+    let unfiltered = unfiltered.chain(state.vms.values().filter_map(move |vm| {
+        Some(of_vm(AlertKind::PolicyUnenforced, vm, vm.unenforced_policy()?.to_owned()))
+    }));
     let full = state
         .vms
         .values()

@@ -25,6 +25,7 @@ pub use rules::{RULES, Rule, Severity};
 
 use crate::{
     explain,
+    features::Feature,
     limits::{TEXT_BYTES_MAX, VOLUME_DEPTH_MAX},
     quorum, redundancy,
     state::{
@@ -121,6 +122,7 @@ pub fn conditions(state: &PoolState, view: &AlertView) -> Vec<Condition> {
             message,
         )
     }));
+    found.extend(of_single_copies(state));
     found.extend(of_disks(state));
     found.extend(guests::conditions(state));
     found.extend(of_migrations(state, view.now_ms));
@@ -207,6 +209,16 @@ fn of_volume(state: &PoolState, volume: &Volume, view: &AlertView) -> Option<Con
         let stall = state.stalled_resync(volume, &view.owners).map(|text| format!("; {text}"));
         let message = format!("{in_sync} of {wanted} replicas are in sync{}", stall.unwrap_or_default());
         Condition::new(AlertKind::VolumeShort, volume.id, object, message)
+    })
+}
+
+/// Returns one alert condition for all volumes that write to a single copy, since one host's failure affects many.
+fn of_single_copies(state: &PoolState) -> Option<Condition> {
+    let volumes = state.listed_volumes().filter(|volume| redundancy::writes_single_copy(state, volume));
+    let names: Vec<&str> = volumes.map(|volume| volume.name.as_str()).collect();
+    (!names.is_empty() && state.has_feature(Feature::ProtectionReports)).then(|| {
+        let message = format!("only one replica gets the writes to {}", crate::plural::listed(&names));
+        Condition::new(AlertKind::SingleCopy, "pool", format!("pool {}", state.settings.name), message)
     })
 }
 

@@ -50,7 +50,7 @@ const fn rule(
 use Severity::{Critical, Warning};
 
 /// All alert rules, in the order of the [`AlertKind`] variants.
-pub const RULES: [Rule; 36] = [
+pub const RULES: [Rule; 37] = [
     rule(
         AlertKind::NoQuorum,
         "no-quorum",
@@ -293,8 +293,8 @@ pub const RULES: [Rule; 36] = [
         AlertKind::PolicyUnenforced,
         "policy-unenforced",
         (Critical, 0),
-        "A VM runs in a process of an older release, which ignores its firewall and NIC options.",
-        "Migrate the VM, or stop and start it.",
+        "A VM's firewall or NIC options are not in force as they are set.",
+        "Follow the problem that `poolctl vm show` names. Without one, migrate the VM.",
     ),
     rule(
         AlertKind::MachineTypeDeprecated,
@@ -302,6 +302,13 @@ pub const RULES: [Rule; 36] = [
         (Warning, 60),
         "VMs have a machine type that the QEMU of a host has deprecated.",
         "Before you upgrade QEMU again, run `poolctl vm set --machine-type` and reboot them; suspend BitLocker first.",
+    ),
+    rule(
+        AlertKind::SingleCopy,
+        "single-copy",
+        (Critical, 60),
+        "Volumes that should have several replicas write to only one.",
+        "Bring back the host or disk that `poolctl volume health` names, or add one.",
     ),
 ];
 

@@ -43,6 +43,22 @@ fn a_pool_at_rest_has_none_and_a_lost_host_is_one_with_all_that_is_on_it() {
 }
 
 #[test]
+fn an_open_volume_that_has_lost_one_of_two_replicas_raises_an_alert_from_level_8() {
+    for (level, is_raised) in [(7, false), (8, true)] {
+        let mut pool = Pool::at_level(2, level);
+        let hosts = pool.hosts();
+        pool.running_vm("web", hosts[0], HaPolicy::None);
+        pool.volume("idle");
+        assert_eq!(kinds(&pool, &AlertView::default()), []);
+        pool.accept(Command::Host(HostCommand::HostLost { host: hosts[1] }));
+        let found = conditions(&pool.state, &AlertView::default());
+        let alert = found.iter().find(|condition| condition.kind == AlertKind::SingleCopy);
+        assert_eq!(alert.is_some(), is_raised, "{found:?}");
+        assert!(alert.is_none_or(|alert| alert.message.contains("web") && !alert.message.contains("idle")));
+    }
+}
+
+#[test]
 fn what_does_not_start_is_told_and_so_are_full_disks_and_wrong_clocks() {
     let mut pool = Pool::new(3);
     let hosts = pool.hosts();

@@ -15,6 +15,12 @@ pub enum FirewallCommand {
         vm: VmId,
         epoch: Epoch,
     },
+    /// A host reports why a VM's process does not enforce its whole policy, or with `None` that it does again.
+    PolicyProblem {
+        vm: VmId,
+        epoch: Epoch,
+        problem: Option<String>,
+    },
 }
 
 /// New settings of a rule set. `None` keeps a setting.

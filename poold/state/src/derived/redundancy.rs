@@ -104,6 +104,13 @@ pub fn below_default(state: &PoolState) -> Option<String> {
     Some(format!("{subject} fewer replicas than the default of {}", state.default_replicas()))
 }
 
+/// Returns whether an open volume acknowledges writes that only one replica has, although it should have more.
+#[must_use]
+pub fn writes_single_copy(state: &PoolState, volume: &Volume) -> bool {
+    let is_writable = volume.owner.is_some() && volume.min_isr() == 1;
+    is_writable && volume.replicas_wanted > 1 && state.serving_members(volume).count() == 1
+}
+
 /// Returns the warning about volumes with too few replicas ([`below_default`]), with its remedy.
 #[must_use]
 pub fn warning(state: &PoolState) -> Option<String> {

@@ -2,3 +2,4 @@
 
 mod guests;
 mod ipv6;
+mod large_policy;

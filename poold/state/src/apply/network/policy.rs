@@ -23,6 +23,13 @@ impl RuleSet {
 }
 
 impl Vm {
+    /// Returns why the VM's present process does not enforce its whole policy.
+    #[must_use]
+    pub fn unenforced_policy(&self) -> Option<&str> {
+        let (epoch, problem) = self.policy_problem.as_ref()?;
+        (self.placement.is_some() && *epoch == self.process_epoch()).then_some(problem)
+    }
+
     /// Returns the options of a running NIC. The desired ones count, since a revert may bring back an old machine.
     #[must_use]
     pub fn options_of<'a>(&'a self, nic: &'a NicSpec) -> &'a NicOptions {

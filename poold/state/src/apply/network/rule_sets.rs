@@ -19,7 +19,7 @@ pub(super) fn describe(command: &FirewallCommand) -> Option<Action> {
         FirewallCommand::CreateRuleSet(change) => ("firewall.create", &change.name),
         FirewallCommand::SetRuleSet(change) => ("firewall.set", &change.name),
         FirewallCommand::DeleteRuleSet { name } => ("firewall.delete", name),
-        FirewallCommand::ProcessUnfiltered { .. } => return None,
+        FirewallCommand::ProcessUnfiltered { .. } | FirewallCommand::PolicyProblem { .. } => return None,
     };
     Some((action, format!("firewall {name}")))
 }
@@ -62,6 +62,12 @@ impl Change<'_> {
             }
             FirewallCommand::ProcessUnfiltered { vm, epoch } => {
                 self.state.unfiltered_processes.insert(*vm, *epoch)
+            }
+            FirewallCommand::PolicyProblem { vm, epoch, problem } => {
+                let vm = self.vm_mut(*vm)?;
+                if vm.process_epoch() == *epoch {
+                    vm.policy_problem = problem.as_deref().map(|problem| (*epoch, truncate_text(problem)));
+                }
             }
         }
         Ok(Outcome::Done)

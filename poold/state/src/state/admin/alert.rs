@@ -79,10 +79,12 @@ pub enum AlertKind {
     RouterDown,
     /// A container's file system is nearly full.
     ContainerVolumeFull,
-    /// A VM's process ignores its firewall or NIC options.
+    /// A VM's process does not enforce its firewall or NIC options as they are set.
     PolicyUnenforced,
     /// VMs have a machine type that a later QEMU will drop.
     MachineTypeDeprecated,
+    /// Volumes acknowledge writes that only one replica has, against their settings.
+    SingleCopy,
 }
 
 /// An alert: a problem that is still present, or whose end has not been notified yet.
