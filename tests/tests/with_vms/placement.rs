@@ -60,6 +60,9 @@ fn bundle(pool: &Pool, dead: &str) -> Result<()> {
         assert!(!text.contains(secret), "`{secret}` is in the bundle");
     }
     let bundle: serde_json::Value = serde_json::from_str(&text)?;
+    for part in ["networks", "firewalls", "backup_targets", "backup_plans", "alerts"] {
+        assert!(bundle[part].is_array(), "{part}: {}", bundle[part]);
+    }
     for host in pool.hosts() {
         let report = &bundle["reports"][host.name()];
         if host.name() == dead {

@@ -41,6 +41,7 @@ test("sizes are read as people write them, in whole MiB", () => {
     1n << 20n,
   ]);
   expect(["", "much", "-1", "0", "1 KiB", "9999999999T"].map(parseBytes)).toEqual(Array(6).fill(undefined));
+  expect(["1,024 GiB", "1,024 MiB", "1,5 GiB"].map(parseBytes)).toEqual([undefined, undefined, 1536n << 20n]);
 });
 
 test("rates need a unit, and bits are none", () => {

@@ -89,7 +89,8 @@ const BINARY: Record<string, number> = { "": 1024 ** 3, m: 1024 ** 2, g: 1024 **
 
 /** Parses `4`, `4 GiB`, `512M` or `1.5T`; a bare number is GiB. Returns `undefined` for invalid input. */
 export function parseBytes(text: string): bigint | undefined {
-  const found = /^\s*(\d+(?:[.,]\d+)?)\s*([mgt]?)(?:i?b)?\s*$/i.exec(text);
+  // A comma before three digits may separate thousands or decimals, so it is refused.
+  const found = /^\s*(\d+(?:\.\d+|,\d{1,2})?)\s*([mgt]?)(?:i?b)?\s*$/i.exec(text);
   if (!found) return undefined;
   const size = Number((found[1] ?? "").replace(",", ".")) * (BINARY[(found[2] ?? "").toLowerCase()] ?? 0);
   // Round up to whole MiB, as the daemon does.

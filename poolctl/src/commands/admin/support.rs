@@ -11,16 +11,18 @@ use crate::{
 };
 use clap::{Subcommand, ValueHint};
 use proto::v1::{
-    AuditRequest, Event, HostReport, ListClustersRequest, ListDisksRequest, ListGroupsRequest,
+    self, AuditRequest, Event, HostReport, ListClustersRequest, ListDisksRequest, ListGroupsRequest,
     ListHostsRequest, ListImagesRequest, ListMigrationsRequest, ListTasksRequest, ListUsersRequest,
     ListVmsRequest, ListVolumesRequest, PoolShowRequest, ReportsRequest, WatchEventsRequest,
-    cluster_service_client::ClusterServiceClient, disk_service_client::DiskServiceClient,
-    event_service_client::EventServiceClient, group_service_client::GroupServiceClient,
+    alert_service_client::AlertServiceClient, backup_plan_service_client::BackupPlanServiceClient,
+    backup_target_service_client::BackupTargetServiceClient, cluster_service_client::ClusterServiceClient,
+    disk_service_client::DiskServiceClient, event_service_client::EventServiceClient,
+    firewall_service_client::FirewallServiceClient, group_service_client::GroupServiceClient,
     host_service_client::HostServiceClient, image_service_client::ImageServiceClient,
-    migration_service_client::MigrationServiceClient, pool_service_client::PoolServiceClient,
-    support_service_client::SupportServiceClient, task_service_client::TaskServiceClient,
-    user_service_client::UserServiceClient, vm_service_client::VmServiceClient,
-    volume_service_client::VolumeServiceClient,
+    migration_service_client::MigrationServiceClient, network_service_client::NetworkServiceClient,
+    pool_service_client::PoolServiceClient, support_service_client::SupportServiceClient,
+    task_service_client::TaskServiceClient, user_service_client::UserServiceClient,
+    vm_service_client::VmServiceClient, volume_service_client::VolumeServiceClient,
 };
 use serde_json::{Map, Value, json};
 use std::{io::Write as _, ops::ControlFlow, path::PathBuf};
@@ -79,7 +81,10 @@ fn without_passwords(mut vm: proto::v1::Vm) -> proto::v1::Vm {
         container.process = None;
         container.image.iter_mut().for_each(|image| image.defaults = None);
         container.files.iter_mut().for_each(|file| file.sha256.clear());
+        container.mounts.iter_mut().for_each(|mount| mount.folder_digest.clear());
     }
+    // The problem quotes the output of a health check or of a command that could not start.
+    vm.container.iter_mut().for_each(|status| status.problem.clear());
     vm
 }
 
@@ -109,7 +114,20 @@ async fn collect(session: &Session, bundle: &mut Map<String, Value>) {
     let migrations = call!(client, MigrationServiceClient, list, ListMigrationsRequest::default()).await;
     put(bundle, "migrations", migrations.map(|list| list.migrations));
     let audit = call!(client, EventServiceClient, audit, AuditRequest::default()).await;
-    put(bundle, "audit", audit.map(|list| list.records));
+    // The arguments of `container exec` are as sensitive as a container's own command.
+    let without_command = |record| v1::AuditRecord { detail: String::new(), ..record };
+    put(bundle, "audit", audit.map(|list| list.records.into_iter().map(without_command).collect()));
+    let networks = call!(client, NetworkServiceClient, list, v1::ListNetworksRequest::default()).await;
+    put(bundle, "networks", networks.map(|list| list.networks));
+    let firewalls = call!(client, FirewallServiceClient, list, v1::ListFirewallsRequest::default()).await;
+    put(bundle, "firewalls", firewalls.map(|list| list.firewalls));
+    let targets =
+        call!(client, BackupTargetServiceClient, list, v1::ListBackupTargetsRequest::default()).await;
+    put(bundle, "backup_targets", targets.map(|list| list.targets));
+    let plans = call!(client, BackupPlanServiceClient, list, v1::ListBackupPlansRequest::default()).await;
+    put(bundle, "backup_plans", plans.map(|list| list.plans));
+    let alerts = call!(client, AlertServiceClient, list, v1::ListAlertsRequest::default()).await;
+    put(bundle, "alerts", alerts.map(|list| list.alerts));
     put(bundle, "events", events(session, revision).await);
 }
 

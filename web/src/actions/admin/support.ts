@@ -1,6 +1,10 @@
 import { client } from "../../api/client.ts";
 import { faultOf } from "../../api/errors.ts";
-import type { HostReport } from "../../api/gen/pool/v1/pool_pb.ts";
+import { AlertService } from "../../api/gen/pool/v1/alert_pb.ts";
+import { BackupPlanService, BackupTargetService } from "../../api/gen/pool/v1/backup_pb.ts";
+import { FirewallService } from "../../api/gen/pool/v1/firewall_pb.ts";
+import { NetworkService } from "../../api/gen/pool/v1/network_pb.ts";
+import type { HostReport, Vm } from "../../api/gen/pool/v1/pool_pb.ts";
 import {
   ClusterService,
   DiskService,
@@ -28,10 +32,21 @@ async function reports(): Promise<Record<string, HostReport>> {
   return byHost;
 }
 
+/** Removes a container's commands, environment, digests and quoted output, which often reveal passwords. */
+export function withoutPasswords(vm: Vm): Vm {
+  const container = vm.spec?.container;
+  if (container) container.process = undefined;
+  if (container?.image) container.image.defaults = undefined;
+  for (const file of container?.files ?? []) file.sha256 = "";
+  for (const mount of container?.mounts ?? []) mount.folderDigest = "";
+  if (vm.container) vm.container.problem = "";
+  return vm;
+}
+
 const PARTS: Readonly<Record<string, () => Promise<unknown>>> = {
   pool: async () => [await client(PoolService).show({})],
   hosts: async () => (await client(HostService).list({})).hosts,
-  vms: async () => (await client(VmService).list({})).vms,
+  vms: async () => (await client(VmService).list({})).vms.map(withoutPasswords),
   volumes: async () => (await client(VolumeService).list({})).volumes,
   images: async () => (await client(ImageService).list({})).images,
   groups: async () => (await client(GroupService).list({})).groups,
@@ -40,7 +55,13 @@ const PARTS: Readonly<Record<string, () => Promise<unknown>>> = {
   users: async () => (await client(UserService).list({})).users,
   tasks: async () => (await client(TaskService).list({})).tasks,
   migrations: async () => (await client(MigrationService).list({})).migrations,
-  audit: async () => (await client(EventService).audit({})).records,
+  audit: async () =>
+    (await client(EventService).audit({})).records.map(record => ({ ...record, detail: "" })),
+  networks: async () => (await client(NetworkService).list({})).networks,
+  firewalls: async () => (await client(FirewallService).list({})).firewalls,
+  backup_targets: async () => (await client(BackupTargetService).list({})).targets,
+  backup_plans: async () => (await client(BackupPlanService).list({})).plans,
+  alerts: async () => (await client(AlertService).list({})).alerts,
   events: async () => (await client(EventService).list({ limit: EVENTS_MAX })).events,
   reports,
 };
