@@ -161,7 +161,12 @@ fn disks_until_boot(
     let removed: Vec<_> =
         request.remove_disks.iter().filter_map(|disk| Some(state.resolve_volume(disk).ok()?.id)).collect();
     let mut staying = vm.disks_until_boot.clone();
-    staying.retain(|disk| !removed.contains(disk));
+    // A force that names no device means all removed ones.
+    let forces_all = request.force
+        && removed.is_empty()
+        && request.remove_nics.is_empty()
+        && request.change_nics.is_empty();
+    staying.retain(|disk| !forces_all && !removed.contains(disk));
     if request.keep_disks_until_boot && (vm.placement.is_some() || vm.is_suspended()) {
         staying.extend(removed);
     }

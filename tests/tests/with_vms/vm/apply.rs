@@ -80,5 +80,11 @@ fn an_unlisted_disk_stays_in_the_guest_until_its_next_boot_unless_it_is_unplugge
     pool.run("vm migrate web")?;
     assert_eq!(pool.vm("web")?["disks"], json!(["a", "b"]));
     pool.run("vm reboot web --force")?;
+    has_disks(json!(["a"]))?;
+
+    apply(&pool, &web("a, b"), &[])?.ok()?;
+    has_disks(json!(["a", "b"]))?;
+    apply(&pool, &web("a"), &[])?.ok()?;
+    pool.run("vm set web --force")?;
     has_disks(json!(["a"]))
 }

@@ -85,6 +85,22 @@ fn dependencies_start_in_an_earlier_phase() {
 }
 
 #[test]
+fn a_writable_folder_is_the_same_volume_with_and_without_files_which_need_level_8() {
+    let compose = "services: {a: {image: a, network_mode: none, volumes: ['./data:/data']}}";
+    let (empty, filled) = (read(compose, &[]), read(compose, &[("data/site.css", "\0binary")]));
+    assert_eq!(settings(&empty, "shop-a").0, settings(&filled, "shop-a").0);
+    let mut current = Current::default();
+    let plan = |input: &Input, current: &Current| {
+        plan::make(input.manifests.clone(), current, None, Default::default())
+    };
+    current.pool.feature_level = 7;
+    assert!(plan(&empty, &current).is_ok());
+    assert_eq!(plan(&filled, &current).unwrap_err()[0].reason, "LEVEL_TOO_LOW");
+    current.pool.feature_level = 8;
+    assert!(json!(plan(&filled, &current).unwrap()).to_string().contains("folder_digest"));
+}
+
+#[test]
 fn keys_have_the_meaning_and_the_defaults_of_compose() {
     assert_eq!(setting("", "container.restart"), "no");
     assert_eq!(setting("mem_limit: 1.5GB", "memory_bytes"), 1536 << 20);

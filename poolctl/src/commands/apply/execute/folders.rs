@@ -43,10 +43,13 @@ pub async fn rehearse(step: &mut Step, current: &Current, session: &Session) -> 
     let Some(vm) = current.vms.get(&step.name).filter(|_| step.kind == Kind::Vm).filter(is_running) else {
         return Ok(());
     };
+    if step.manifest.as_ref().is_some_and(|manifest| manifest.settings.text("power") == "stopped") {
+        return Ok(());
+    }
     let mounts = vm.spec.iter().flat_map(|spec| &spec.container).flat_map(|container| &container.mounts);
     let copied: Vec<_> = mounts.filter(|mount| !mount.folder_digest.is_empty()).collect();
     let mut outdated = Vec::new();
-    for folder in folders(step).iter().filter(|_| step.action != Action::Stop) {
+    for folder in folders(step) {
         if let Some(mount) = copied.iter().find(|mount| mount.volume == folder.volume)
             && let Some(comparison) =
                 if_permitted(exchange(&step.name, &mount.path, folder, None, session).await)?

@@ -14,7 +14,7 @@ use crate::{
     },
     failure::Failure,
 };
-use proto::{defaults::CONTAINER_DISK_DEFAULT, v1};
+use proto::{Feature, defaults::CONTAINER_DISK_DEFAULT, v1};
 use serde_json::{Map, Value};
 
 pub fn complete(manifest: &mut Manifest, before: &Settings, current: &Current) -> Result<(), Failure> {
@@ -41,6 +41,14 @@ pub fn complete(manifest: &mut Manifest, before: &Settings, current: &Current) -
         image
             .parse::<oci::Reference>()
             .map_err(|error| manifest.invalid(IMAGE, format!("image: {error}")))?;
+    }
+    // A host of 0.4 would ignore the digest, and run the folder's listing in a shell.
+    if let Some(folder) = manifest.folders.first()
+        && current.pool.feature_level < Feature::FolderVolumes.level()
+    {
+        let cause = format!("the files of {} can be copied only when all hosts are upgraded", folder.source);
+        let remedy = "finish the upgrade, or mount the folder with `:ro` if the service only reads it";
+        return Err(manifest.blocked(MOUNTS, "LEVEL_TOO_LOW", cause).with_remedy(remedy));
     }
     folder_digests(manifest, before, current);
     disks(manifest, before, current);
