@@ -136,7 +136,7 @@ async fn query_peer(
 /// Converts a peer's gRPC error for a start counter query into an answer; `None` means retry the query.
 fn answer_of_error(status: &Status) -> Option<PeerAnswer> {
     match status.code() {
-        // The peer was removed from the pool.
+        // The peer is too old to count starts. It has answered, so the check of the hosts' releases names it.
         Code::Unimplemented => Some(PeerAnswer::NoInformation),
         Code::PermissionDenied if reason(status) == "HOST_REMOVED" => {
             Some(PeerAnswer::Knows { start: 0, is_member: Some(false), has_leader: true, is_voter: false })
