@@ -148,6 +148,8 @@ fn a_process_of_release_0_4_changes_its_link_and_is_fenced_within_a_short_recove
     pool.run("pool set recovery-time=5s")?;
     guest.keeps_writing(20, "the lease is short")?;
     pool.host(1).kill9_daemon()?;
+    guest.keeps_writing(10, "the process renews its lease through its replicas")?;
+    [Link::Main, Link::Spare].into_iter().try_for_each(|link| pool.set_link(1, link, false))?;
     wait_for(PATIENCE, "the VM is recovered", || Ok(pool.vm_host("web")? != "h2"))?;
     assert!(guest.log()?.contains("the lease has expired"));
     guest.restarted(guest.acknowledged()?).map(drop)
