@@ -95,7 +95,7 @@ fn what_cargo_installs_from_a_clone_runs_a_vm() -> Result<()> {
     forget_this_package(install.args(["-c", &line])).env_remove("RUSTC_WORKSPACE_WRAPPER");
     // Keep the libraries for the next run, but not our crates: their build scripts would watch the earlier commit's checkout.
     let mut clean = Command::new("cargo");
-    clean.args(["clean", "--quiet", "--workspace", "--release", "--target-dir"]).arg(folder.join("target"));
+    clean.args(["clean", "--workspace", "--release", "--target-dir"]).arg(folder.join("target"));
     ensure!(
         forget_this_package(clean.current_dir(workspace_dir())).status()?.success(),
         "cargo clean failed"
