@@ -31,7 +31,9 @@ fn shell(line: &str) -> Command {
 
 /// Runs the `poolctl` command that the demo prints, presses Ctrl-C, and checks that nothing is left.
 fn explore_and_interrupt(line: &str) -> Result<()> {
-    let mut demo = Running(shell(line).process_group(0).stdout(Stdio::piped()).spawn()?);
+    // A shell starts a background job with Ctrl-C ignored, and the demo would inherit that.
+    let mut demo = shell(&format!("exec env --default-signal=INT {line}"));
+    let mut demo = Running(demo.process_group(0).stdout(Stdio::piped()).spawn()?);
     let mut printed = BufReader::new(demo.0.stdout.take().context("the demo's output")?).lines();
     let mut suggested = None;
     loop {
