@@ -56,6 +56,11 @@ impl Matches<'_> {
             }
             return Err(ambiguous(&object, "several IDs begin so", self.backups.iter().map(exact_reference)));
         }
+        // If this pool's object has the newest backup, both readings of the name select that one.
+        let is_own = |found: &Found| state.other_pool_of(&found.repository).is_none();
+        if self.means_own_object && self.backups.first().is_some_and(is_own) {
+            return Ok(());
+        }
         // The map keeps the last entry of each pool, which is its newest backup.
         let newest: BTreeMap<_, _> =
             self.backups.iter().rev().map(|found| (state.other_pool_of(&found.repository), found)).collect();
