@@ -51,7 +51,7 @@ fn a_command_hits_what_it_names_or_nothing() -> Result<()> {
         ensure!(output.stderr.contains(named), "{arguments:?} doesn't name `{named}`: {}", output.stderr);
     }
     ensure!(objects(&pool)? == before, "{before:?} became {:?}", objects(&pool)?);
-    pool.json(&["snapshot", "show", "db1@day"])?;
+    pool.poolctl(&["snapshot", "show", "db1@day"])?.expect_code(3)?;
 
     let reverted = pool.poolctl(&["volume", "revert", "db2@nightly"])?.ok()?.stdout;
     ensure!(reverted.contains("volume db2: reverting to snapshot nightly"), "{reverted}");

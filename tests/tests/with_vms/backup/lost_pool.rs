@@ -36,7 +36,7 @@ fn a_new_pool_restores_from_s3_and_writes_only_after_a_take_over() -> Result<()>
     new.wait_probe("web", BOOT_DEADLINE, "finds its writes", |now| now.disk_counter >= before.acked)?;
 
     new.refuses("backup run web --target offsite", "take-over")?;
-    new.refuses("backup delete web@latest --yes", "take-over")?;
+    new.refuses("backup delete web@latest --target offsite --yes", "take-over")?;
     new.run("backup target take-over offsite --yes")?;
     back_up(&new, "web")?;
     old.refuses("backup run web --target offsite", "pool")?;
@@ -86,12 +86,14 @@ fn the_sample_target_of_format_1_is_restored() -> Result<()> {
     assert_eq!(vm["spec"]["seed"]["user_data_bytes"], 28);
     assert_eq!(pool.run("volume show data")?["iops_max"], 5000);
     let data = [&vec![0; 9 * MIB], &b"tail\n".repeat(1000)[..4096]].concat();
-    assert!(exported(&pool, "data")? == data && restored(&pool, "data@latest", 0)? == data);
+    assert!(exported(&pool, "data")? == data && restored(&pool, "data@latest --target nas", 0)? == data);
     fs::write(pool.dir().join("root"), exported(&pool, "web-disk0")?)?;
     assert!(target.bash("sha256sum root")?.starts_with("fe53658c1ff65697ee6f7a0e7acd53e1"));
 
     let etc = pool.dir().join("etc");
-    pool.poolctl(&["backup", "files", "web@latest", "get", "/etc", "--to", &etc.to_string_lossy()])?.ok()?;
+    let get =
+        ["backup", "files", "--target=nas", "web@latest", "get", "/etc", "--to", &etc.to_string_lossy()];
+    pool.poolctl(&get)?.ok()?;
     assert_eq!(fs::read_to_string(etc.join("hostname"))?, "sample\n");
     Ok(())
 }

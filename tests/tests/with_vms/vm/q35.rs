@@ -203,5 +203,5 @@ fn a_backup_brings_the_tpm_and_the_firmware_into_another_pool() -> Result<()> {
     let mut expected = old.vm("web")?["pc"].clone();
     expected["cdroms"] = json!([""]);
     assert_eq!(new.vm("web")?["pc"], expected);
-    new.refuses("backup restore web@latest --disk firmware-volume --name keys", "has no disk")
+    new.refuses("backup restore web@latest --target nas --disk firmware-volume --name keys", "has no disk")
 }

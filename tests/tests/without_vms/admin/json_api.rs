@@ -364,8 +364,8 @@ fn plain_http_is_redirected(address: &str) -> Result<()> {
 }
 
 fn requests_get_exactly_what_they_name(pool: &Pool, admin: &Client) -> Result<()> {
-    admin.send("VolumeService/Show?ref=dat", &[])?.json(200)?;
-    admin.send("VolumeService/Show?ref==dat", &[])?.json(404)?;
+    admin.send("VolumeService/Show?ref=dat", &[])?.json(404)?;
+    admin.send("VolumeService/Show?ref==data", &[])?.json(200)?;
     pool.run("net create lan --bridge br-none --subnet 192.0.2.0/24 --range 192.0.2.10-192.0.2.99")?;
     pool.import_probe()?;
     pool.run("vm create one --kernel probe --vcpus 1 --memory 64MiB")?;

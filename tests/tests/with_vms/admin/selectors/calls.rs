@@ -66,7 +66,7 @@ MigrationService/Watch         OK               {"id": #}
 MigrationService/Cancel        FailedPrecondition {"id": #}
 MigrationService/Plan          OK               {"vm": "$-vm"}
 MigrationService/Start         OK               {"vm": "$-vm"}
-VmService/Show                 OK               {"ref": "$-v"}
+VmService/Show                 OK               {"ref": "=$-vm"}
 VmService/Where                OK               {"ref": "$-vm"}
 VmService/Explain              OK               {"ref": "$-vm"}
 VmService/Stats                OK               {"ref": "$-vm"}
