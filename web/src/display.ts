@@ -84,6 +84,12 @@ export const isOff = (vm: Vm): boolean => ["stopped", "failed", "importing"].inc
 export const whyImporting = (vm: Vm): string =>
   vm.state === "importing" ? `${vm.name} is being imported: finish the cutover first` : "";
 
+export const whyForeign = ({ name, foreign }: { name: string; foreign: boolean }): string =>
+  foreign ? `Your role is limited, and ${name} is not yours to change` : "";
+
+/** Whether a VM has a guest that can be live-migrated. */
+export const canMigrate = (vm: Vm): boolean => vm.state === "running" || vm.state === "paused";
+
 export const replicaState = (state: ReplicaState): string => (state === "gone" ? "unavailable" : state);
 
 /** The reasons of a placement verdict, for display after the host's name. */
@@ -240,7 +246,7 @@ export function taskLabel(task: Pick<Task, "kind">): string {
 
 /** The name of the user who made a change, or "system" if a host made it. */
 export const principalName = (principal: string): string =>
-  principal.replace(/^user-|^host-\d+$/, "") || "system";
+  principal.replace(/^user-|^host-\d+$/, "").replace(/\/(token-\d+)$/, " ($1)") || "system";
 
 /** The headline of a failed import. A template import's generated volume name is replaced by the template's name. */
 export function failedImport(task: Task): string {

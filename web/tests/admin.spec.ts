@@ -93,8 +93,6 @@ test("a template is created from a VM, another is updated, and a kernel is delet
   await dialog.getByLabel("Template name").fill("golden");
   await dialog.getByText("poolctl template create golden --from-vm kiosk").waitFor();
   await dialog.getByRole("button", { name: "Create template" }).click();
-  await dialog.waitFor({ state: "detached" });
-  await page.getByRole("link", { name: "Templates" }).click();
   await page.getByRole("heading", { name: "golden" }).waitFor();
   // Only the downloaded template has update buttons.
   await page.getByRole("button", { name: "Check for update" }).click();
@@ -103,7 +101,7 @@ test("a template is created from a VM, another is updated, and a kernel is delet
   await page.getByRole("button", { name: "Enable weekly updates" }).waitFor();
 
   await page.getByRole("link", { name: "ISOs" }).click();
-  const kernels = page.getByRole("list", { name: "Images" });
+  const kernels = page.getByRole("listitem").filter({ hasText: "vmlinux" });
   await kernels.getByText("14 MiB on 2 hosts").waitFor();
   await kernels.getByRole("button", { name: "Delete" }).click();
   await dialog.getByText("poolctl image delete vmlinux-6.12").waitFor({ state: "attached" });

@@ -12,6 +12,9 @@ const GENERATED = import.meta.glob<Exports>("../src/api/gen/pool/v1/*.ts", { eag
 /** Parts of other actions, and helpers without a call of their own. */
 const PARTS = new Set([
   "action.andThen",
+  "action.calling",
+  "action.callingWith",
+  "action.send",
   "appliance.open",
   "configuration.saveCertificate",
   "export.readDisk",
@@ -76,7 +79,7 @@ export function changingCalls(): Set<string> {
   const calls = new Set<string>();
   for (const file of files.filter(file => /\.tsx?$/.test(file) && !/^fake\/|\.test\./.test(file))) {
     const source = readFileSync(new URL(file, root), "utf8");
-    for (const [, service = "", name = ""] of source.matchAll(/client\((\w+)\)\s*\.(\w+)/g)) {
+    for (const [, service = "", name = ""] of source.matchAll(/(\w+Service)(?:\)\s*|\.method)\.(\w+)/g)) {
       const method = services[service]?.method[name];
       if (method?.input.field.meta) calls.add(`${service}/${method.name}`);
     }

@@ -212,9 +212,8 @@ test("a disk is hot-plugged, and force-unplugged while the guest still uses it",
   await dialog.getByRole("button", { name: "Save" }).click();
   await dialog.waitFor({ state: "detached" });
   await parts.getByRole("link", { name: "Settings" }).click();
-  await page.getByText("memory up to 32 GiB").waitFor();
+  await page.getByLabel("Maximum memory").waitFor();
   await page.getByRole("button", { name: "Add disk" }).click();
-  await dialog.getByText("hot-plugged immediately").waitFor();
   await dialog.getByLabel("Volume").selectOption("more");
   await dialog.getByRole("button", { name: "Add disk" }).click();
   const disk = page.getByRole("list", { name: "Disks" }).getByRole("listitem").filter({ hasText: "more" });

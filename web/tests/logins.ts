@@ -1,12 +1,12 @@
 /** Journeys of `pool.spec.ts` with login sessions. `admin` is the page of an administrator's password session. */
 
-import { execFileSync, spawn } from "node:child_process";
+import { spawn } from "node:child_process";
 import { readFileSync } from "node:fs";
 import { createInterface } from "node:readline";
 import { Code } from "@connectrpc/connect";
 import type { Browser, Locator, Page } from "playwright-core";
 import { expect, onTestFinished } from "vitest";
-import { logIn, openHost, PASSWORD } from "./pool.ts";
+import { logIn, openHost, PASSWORD, poolctl } from "./pool.ts";
 
 const MOCK_PROVIDER = new URL("../../tests/oidc/mock.mjs", import.meta.url).pathname;
 
@@ -29,8 +29,9 @@ export async function confirmsByPassword(admin: Page): Promise<void> {
 }
 
 export async function servesALimitedUser(browser: Browser, admin: Page): Promise<void> {
-  const { POOL_POOLCTL = "", POOL_CONFIG = "" } = process.env;
-  execFileSync(POOL_POOLCTL, ["--config", POOL_CONFIG, "vm", "label", "dns", "team=net"], { stdio: "pipe" });
+  poolctl("vm", "label", "dns", "team=net");
+  poolctl("firewall", "create", "everything", "--in", "any");
+  poolctl("vm", "set", "web", "--firewall", "everything");
   await follow(admin, "Users and tokens");
   await click(admin, "Add user");
   const dialog = admin.getByRole("dialog");
@@ -54,6 +55,18 @@ export async function servesALimitedUser(browser: Browser, admin: Page): Promise
     await link.click();
     await heading.filter({ hasNotText: new RegExp(`^${before}$`) }).waitFor();
   }
+  await follow(page, "Firewall");
+  const foreign = page.getByRole("row", { name: /everything.*1 VM that you cannot see/ });
+  for (const name of ["Edit", "Delete"])
+    await foreign.getByRole("button", { name, disabled: true }).waitFor();
+  await follow(page, "Backups");
+  await page.getByRole("list", { name: "Targets" }).getByRole("listitem").first().waitFor();
+  expect(await page.getByText("The pool state is not backed up").count()).toBe(0);
+  poolctl("vm", "set", "web", "--firewall", "none");
+  poolctl("user", "role", "carol", "viewer", "--selector", "team=db");
+  await page.locator(".side").getByText("carol (viewer)").waitFor();
+  await page.locator(".side").getByText("team=db").waitFor();
+  await follow(page, "Settings");
   await click(page, "Log out");
   await page.getByRole("heading", { name: "Log in" }).waitFor();
   expect(refused).toEqual([]);

@@ -8,6 +8,7 @@ import type { Interceptor } from "@connectrpc/connect";
 import { createGrpcWebTransport } from "@connectrpc/connect-web";
 import { expect, vi } from "vitest";
 import type { Action, ActionResult, Meta, Prompt } from "../src/actions/action.ts";
+import { type Call, dryRun, type Trial } from "../src/api/call.ts";
 import { client, use } from "../src/api/client.ts";
 import { faultOf } from "../src/api/errors.ts";
 import { LiveService } from "../src/api/gen/pool/v1/live_pb.ts";
@@ -136,21 +137,51 @@ export function counted<Variant extends object>(action: Variant): Variant {
   return action;
 }
 
+/** Runs a dry run. Returns the objects by effect, the sentences, and the reason codes of the refusals. */
+export async function outcomeOf(trial: Trial) {
+  const { consequences, refusals } = await dryRun(trial);
+  const objects = (effect: string) =>
+    consequences.filter(each => each.effect === effect).map(each => each.object);
+  return {
+    deleted: objects("deleted"),
+    warned: objects("warning"),
+    kept: objects("kept"),
+    text: consequences.map(({ object, text }) => `${object} ${text}`).join("\n"),
+    refusals: refusals.map(each => each.reason || each.message),
+  };
+}
+
+/** Opens the dialog of an action, and returns what it lists. */
+export const tried = async <Target>(action: Action<Target>, source: Source<Target>) =>
+  outcomeOf([action.calls?.(await enabled(action, source)) ?? []]);
+
+/** Runs an action. Its dry run must have been refused exactly if the action is. */
+async function asForetold(calls: Call[] | undefined, run: () => Promise<ActionResult>): Promise<void> {
+  const foretold = calls && (await dryRun([calls])).refusals[0];
+  const result = await run().catch(error => {
+    if (calls)
+      expect(foretold?.reason, `the dry run of a call that failed with ${error}`).toBe(faultOf(error).reason);
+    throw error;
+  });
+  expect(foretold, "the dry run's refusal of an accepted call").toBeUndefined();
+  await finished(result);
+}
+
 /** Presses the button of an action, and waits for its task. */
 export async function press<Target>(action: Action<Target>, source: Source<Target>): Promise<void> {
   const target = await enabled(action, source);
-  await finished(await counted(action).run(target, meta()));
+  await asForetold(action.calls?.(target), () => counted(action).run(target, meta()));
 }
 
 /** Answers the prompt of an action, and waits for its task. */
 export async function answer<Target>(
-  prompt: Pick<Prompt<Target>, "name" | "disabledReason" | "fieldError" | "run">,
+  prompt: Pick<Prompt<Target>, "name" | "disabledReason" | "fieldError" | "calls" | "run">,
   source: Source<Target>,
   word: string,
 ): Promise<void> {
   const target = await enabled(prompt, source);
   expect(prompt.fieldError?.(word, target) ?? "").toBe("");
-  await finished(await counted(prompt).run(target, word, meta()));
+  await asForetold(prompt.calls?.(target, word), () => counted(prompt).run(target, word, meta()));
 }
 
 /** The alternative that the dialog of an action offers. */

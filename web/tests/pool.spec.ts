@@ -1,6 +1,7 @@
 import { execFileSync } from "node:child_process";
 import type { Browser, Page } from "playwright-core";
 import { afterAll, beforeAll, describe, expect, test } from "vitest";
+import { bytes } from "../src/ui/format.ts";
 import { importsAnAppliance } from "./appliance.ts";
 import { restoresABackup } from "./backup.ts";
 import { accessibilityViolations, CALLS, launch } from "./browser.ts";
@@ -8,7 +9,7 @@ import { BROWSER_CALLS } from "./coverage.ts";
 import { confirmsByPassword, logsInAtAProvider, servesALimitedUser } from "./logins.ts";
 import { Newcomer } from "./newcomer.ts";
 import { machine } from "./operator.ts";
-import { ADDRESS, goTo, HOSTS, logIn, openHost, openPool, PROXY, type Server } from "./pool.ts";
+import { ADDRESS, goTo, HOSTS, logIn, openHost, openPool, PROXY, poolctl, type Server } from "./pool.ts";
 import { installsFromIso } from "./screen.ts";
 
 let browser: Browser;
@@ -178,6 +179,15 @@ describe.runIf(ADDRESS)("a pool of three hosts", () => {
     // Run the same binary as the `poolctl web` process.
     const words = ["--config", config, "user", "whoami", "-o", "name"];
     expect(execFileSync(`/proc/${PROXY}/exe`, words, { encoding: "utf8" }).trim()).toBe("bob");
+  });
+
+  test("shows the same usable space as poolctl", async () => {
+    await goTo(page, "/storage");
+    const usable = JSON.parse(poolctl("pool", "show", "-o", "json")).usable_bytes;
+    expect(usable).toBeGreaterThan(0);
+    await expect
+      .poll(() => page.getByText("Usable capacity").locator("..").innerText())
+      .toContain(bytes(usable));
   });
 
   test("refuses with a reason and a remedy", async () => {

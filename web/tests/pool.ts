@@ -1,3 +1,4 @@
+import { execFileSync } from "node:child_process";
 import type { Browser, Page } from "playwright-core";
 import { open } from "./browser.ts";
 
@@ -27,6 +28,12 @@ export async function openPool(browser: Browser): Promise<{ page: Page; errors: 
   await opened.page.goto(ADDRESS);
   return opened;
 }
+
+export const poolctl = (...words: string[]): string =>
+  execFileSync(env("POOL_POOLCTL"), ["--config", env("POOL_CONFIG"), ...words], {
+    encoding: "utf8",
+    stdio: "pipe",
+  });
 
 export const goTo = (page: Page, path: string) => page.goto(new URL(path, ADDRESS).href);
 

@@ -1,4 +1,5 @@
 import { type ReactNode, useState } from "react";
+import type { Trial } from "../api/call.ts";
 import type { Fault } from "../api/errors.ts";
 import { useConnection, useLive } from "../live/index.ts";
 import { forbidden, type Role, useUser } from "../live/session.ts";
@@ -7,20 +8,11 @@ import { Dialog } from "../ui/Dialog.tsx";
 import { Check, TextField } from "../ui/Form.tsx";
 import { quoted } from "../ui/shell.ts";
 import { Text } from "../ui/Text.tsx";
-import type { Action, Alternative, Confirmation } from "./action.ts";
+import { type Action, type Alternative, type Confirmation, commandsOf } from "./action.ts";
+import { Consequences } from "./Consequences.tsx";
+import { FaultText } from "./FaultText.tsx";
+import { type DryRun, useDryRun } from "./useDryRun.ts";
 import { type Run, useRun } from "./useRun.ts";
-
-export function FaultText({ fault }: { fault: Fault | undefined }) {
-  if (!fault) return null;
-  return (
-    <div className="fault" role="alert">
-      <b>
-        <Text>{fault.message}</Text>
-      </b>{" "}
-      {fault.remedy && <Text>{fault.remedy}</Text>}
-    </div>
-  );
-}
 
 /** Returns the reason why no change is possible now, or "" if changes are possible. */
 function useReadOnlyReason(): string {
@@ -121,19 +113,13 @@ export function ActionButton<Target>({ action, target, kind, children }: Propert
           name={action.name}
           isDestructive={action.isDestructive ?? false}
           run={run}
-          commands={[chosen.command(target)]}
+          commands={commandsOf(chosen, target)}
+          trial={chosen.calls ? [chosen.calls(target)] : []}
+          alternative={offerOf(action.alternative, [target], isAlternative, setAlternative)}
           onYes={async () => (await start()) && close()}
           onClose={close}
         >
           {children}
-          {action.alternative?.when?.(target) !== false && (
-            <AlternativeCheck
-              alternative={action.alternative}
-              fault={run.fault}
-              value={isAlternative}
-              onChange={setAlternative}
-            />
-          )}
         </Confirm>
       ) : (
         <FaultText fault={run.fault} />
@@ -142,17 +128,39 @@ export function ActionButton<Target>({ action, target, kind, children }: Propert
   );
 }
 
-interface AlternativeCheckProperties {
-  alternative: Alternative<unknown> | undefined;
-  fault: Fault | undefined;
+/** An alternative with the state of its checkbox. */
+interface Offer extends Pick<Alternative<unknown>, "reason" | "label"> {
   value: boolean;
   onChange: (value: boolean) => void;
 }
 
+/** Returns the alternative if it applies to any of the targets. */
+export const offerOf = <Target,>(
+  alternative: Alternative<unknown, Target> | undefined,
+  targets: readonly Target[],
+  value: boolean,
+  onChange: Offer["onChange"],
+): Offer | undefined =>
+  alternative && (value || targets.some(target => alternative.when?.(target) !== false))
+    ? { ...alternative, value, onChange }
+    : undefined;
+
+interface AlternativeCheckProperties {
+  offer: Offer | undefined;
+  dryRun: DryRun;
+  fault: Fault | undefined;
+}
+
 /** The checkbox that selects an action's alternative, such as forcing it after a refusal. */
-export function AlternativeCheck({ alternative, fault, value, onChange }: AlternativeCheckProperties) {
-  if (!alternative || !(value || !alternative.reason || fault?.reason === alternative.reason)) return null;
-  return <Check label={alternative.label} value={value} onChange={onChange} />;
+export function AlternativeCheck({ offer, dryRun, fault }: AlternativeCheckProperties) {
+  if (!offer) return null;
+  const { reason, label, value, onChange } = offer;
+  const isDue = [fault, ...dryRun.refusals].some(refusal => refusal?.reason === reason);
+  // The checkbox must not vanish while the dry run for its other state is pending.
+  const isRechecking = dryRun.isPending && dryRun.consequences.length > 0;
+  return (
+    (value || !reason || isDue || isRechecking) && <Check label={label} value={value} onChange={onChange} />
+  );
 }
 
 interface ConfirmProperties {
@@ -161,6 +169,8 @@ interface ConfirmProperties {
   isDestructive: boolean;
   run: Pick<Run, "isBusy" | "fault">;
   commands: readonly (readonly string[])[];
+  trial?: Trial;
+  alternative?: Offer | undefined;
   onYes: () => void;
   onClose: () => void;
   children?: ReactNode;
@@ -173,18 +183,22 @@ export function Confirm({
   isDestructive,
   run,
   commands,
+  trial = [],
+  alternative,
   onYes,
   onClose,
   children,
 }: ConfirmProperties) {
   const [typed, setTyped] = useState("");
-  const isReady = !run.isBusy && (!confirmation.typed || typed === confirmation.typed);
+  const dryRun = useDryRun(trial, run);
+  const isTyped = !confirmation.typed || typed === confirmation.typed;
+  const isReady = !run.isBusy && !dryRun.isRefused && isTyped;
   return (
     <Dialog title={<Text>{confirmation.title}</Text>} onClose={onClose}>
       <form
-        onSubmit={event => {
+        onSubmit={async event => {
           event.preventDefault();
-          if (isReady) onYes();
+          if (isReady && (await dryRun.approve())) onYes();
         }}
       >
         <div className="body">
@@ -194,7 +208,9 @@ export function Confirm({
             </p>
           ))}
           {children}
-          {confirmation.typed && (
+          <AlternativeCheck offer={alternative} dryRun={dryRun} fault={run.fault} />
+          <Consequences dryRun={dryRun} fault={run.fault} />
+          {confirmation.typed && !dryRun.isRefused && (
             <TextField
               label={`Type “${confirmation.typed}” to confirm`}
               value={typed}
@@ -217,7 +233,7 @@ export function Confirm({
           <button
             type="submit"
             className={isDestructive ? "btn main kill" : "btn main"}
-            aria-disabled={!isReady || undefined}
+            aria-disabled={!isReady || dryRun.isPending || undefined}
           >
             {run.fault && !run.isBusy ? "Try again" : name}
           </button>

@@ -5,8 +5,9 @@ import { Select, TextField } from "../ui/Form.tsx";
 import { count, list } from "../ui/format.ts";
 import { Strip } from "../ui/Notice.tsx";
 import { Text } from "../ui/Text.tsx";
-import { Button, Confirm, commandLines, FaultText } from "./ActionButton.tsx";
-import type { Action, BulkPrompt, Meta } from "./action.ts";
+import { Button, Confirm, commandLines, offerOf } from "./ActionButton.tsx";
+import { type Action, type BulkPrompt, commandsOf, type Meta } from "./action.ts";
+import { FaultText } from "./FaultText.tsx";
 import { type BulkResult, useBulk } from "./useBulk.ts";
 
 interface Selection<Target> {
@@ -49,11 +50,14 @@ export function BulkActionButton<Target extends { name: string }>({
   onDone,
 }: Selection<Target> & { action: Action<Target> }) {
   const [isOpen, setOpen] = useState(false);
+  const [isAlternative, setAlternative] = useState(false);
+  const chosen = isAlternative && action.alternative ? action.alternative.by : action;
+  const { calls } = chosen;
   const bulk = useBulk<Target>(onDone);
   const { able, effects, why } = applicable(action, targets);
   const what = count(able.length, noun);
-  const start = () => void bulk.start(action, able);
-  const asked = able[0] && action.confirm?.(able[0]);
+  const start = () => void bulk.start(chosen, able);
+  const asked = able[0] && chosen.confirm?.(able[0]);
   const confirmation =
     asked && targets.length > 1
       ? {
@@ -80,9 +84,14 @@ export function BulkActionButton<Target extends { name: string }>({
           name={action.name}
           isDestructive={action.isDestructive ?? false}
           run={bulk}
-          commands={able.map(action.command)}
+          commands={able.flatMap(target => commandsOf(chosen, target))}
+          trial={calls ? able.map(calls) : []}
+          alternative={offerOf(action.alternative, able, isAlternative, setAlternative)}
           onYes={start}
-          onClose={() => setOpen(false)}
+          onClose={() => {
+            setOpen(false);
+            setAlternative(false);
+          }}
         />
       ) : (
         <FaultText fault={bulk.fault} />

@@ -4,8 +4,11 @@ import { Dialog } from "../ui/Dialog.tsx";
 import { Select, TextField } from "../ui/Form.tsx";
 import { quoted } from "../ui/shell.ts";
 import { Text } from "../ui/Text.tsx";
-import { AlternativeCheck, Button, FaultText } from "./ActionButton.tsx";
+import { AlternativeCheck, Button, offerOf } from "./ActionButton.tsx";
 import type { Prompt } from "./action.ts";
+import { Consequences } from "./Consequences.tsx";
+import { FaultText } from "./FaultText.tsx";
+import { useDryRun } from "./useDryRun.ts";
 import { useRun } from "./useRun.ts";
 
 interface Properties<Target> {
@@ -48,14 +51,17 @@ function PromptDialog<Target>({ prompt, target, options, onClose }: PromptDialog
   const run = useRun();
   const chosen = isAlternative && prompt.alternative ? prompt.alternative.by : prompt;
   const fieldError = answer ? (prompt.fieldError?.(answer, target) ?? "") : "";
-  const isReady = Boolean(answer) && !fieldError && !run.isBusy;
+  const isValid = Boolean(answer) && !fieldError;
+  const dryRun = useDryRun(isValid && chosen.calls ? [chosen.calls(target, answer)] : [], run);
+  const isReady = isValid && !run.isBusy && !dryRun.isRefused;
   const field = { label: prompt.label, value: answer, onChange: setAnswer };
   return (
     <Dialog title={<Text>{prompt.title(target)}</Text>} onClose={onClose}>
       <form
         onSubmit={async event => {
           event.preventDefault();
-          if (isReady && (await run.run(meta => chosen.run(target, answer, meta)))) onClose();
+          if (!isReady || !(await dryRun.approve())) return;
+          if (await run.run(meta => chosen.run(target, answer, meta))) onClose();
         }}
       >
         <div className="body">
@@ -66,12 +72,12 @@ function PromptDialog<Target>({ prompt, target, options, onClose }: PromptDialog
             <TextField {...field} why={fieldError || undefined} required autoFocus />
           )}
           <AlternativeCheck
-            alternative={prompt.alternative}
+            offer={offerOf(prompt.alternative, [target], isAlternative, setAlternative)}
+            dryRun={dryRun}
             fault={run.fault}
-            value={isAlternative}
-            onChange={setAlternative}
           />
-          {isReady && <Command line={quoted(["poolctl", ...chosen.command(target, answer)])} />}
+          <Consequences dryRun={dryRun} fault={run.fault} />
+          {isValid && <Command line={quoted(["poolctl", ...chosen.command(target, answer)])} />}
           <FaultText fault={run.fault} />
         </div>
         <div className="acts">

@@ -1,3 +1,4 @@
+import type { Call } from "../api/call.ts";
 import type { Role } from "../live/session.ts";
 
 /** Metadata that is sent with every mutating call; see `RequestId`. */
@@ -16,7 +17,7 @@ export interface ActionResult {
 export interface Confirmation {
   /** The dialog's question, which names the object. */
   title: string;
-  /** The consequences, one sentence or two per paragraph. */
+  /** Fixed explanations, one per paragraph. The dry run lists what happens to each object. */
   effects: readonly string[];
   /** Text that the user must type to confirm an irreversible action. */
   typed?: string;
@@ -49,21 +50,55 @@ export interface Action<Target> {
   confirm?: (target: Target) => Confirmation;
   /** Only for actions that have a confirmation dialog. */
   alternative?: Alternative<Action<Target>, Target>;
+  /** The calls that the dialog tries in a dry run. Unset if the pool cannot try them. */
+  calls?: (target: Target) => Call[];
   run: (target: Target, meta: Meta) => Promise<ActionResult>;
   /** The `poolctl` arguments, without secrets. */
   command: (target: Target) => string[];
+  /** The commands that precede `command`, for an action with several steps. */
+  commandsBefore?: (target: Target) => string[][];
 }
+
+export const commandsOf = <Target>(action: Action<Target>, target: Target): string[][] => [
+  ...(action.commandsBefore?.(target) ?? []),
+  action.command(target),
+];
+
+/** Derives both the dry run and the real run of an action from its only call. */
+export const calling = <Target, Response>(
+  call: (target: Target) => Call<Response>,
+  resultOf: (response: Response) => ActionResult = () => ({}),
+): Required<Pick<Action<Target>, "calls" | "run">> => ({
+  calls: target => [call(target)],
+  run: async (target, meta) => resultOf(await call(target).send(meta)),
+});
+
+/** Like `calling`, for a prompt. */
+export const callingWith = <Target>(
+  call: (target: Target, answer: string) => Call,
+): Required<Pick<Prompt<Target>, "calls" | "run">> => ({
+  calls: (target, answer) => [call(target, answer)],
+  run: (target, answer, meta) => send(call(target, answer), meta),
+});
+
+/** Sends a call whose response is not needed. */
+export async function send(call: Call, meta: Meta): Promise<ActionResult> {
+  await call.send(meta);
+  return {};
+}
+
+export const begun = (task: { id: bigint }): ActionResult => ({ task: task.id });
 
 /** Wraps an action so that `then` runs after the server has accepted the call. */
 export const andThen = <Target>(
   action: Action<Target>,
-  then: (begun: ActionResult) => void,
+  then: (result: ActionResult) => void,
 ): Action<Target> => ({
   ...action,
   run: async (target, meta) => {
-    const begun = await action.run(target, meta);
-    then(begun);
-    return begun;
+    const result = await action.run(target, meta);
+    then(result);
+    return result;
   },
 });
 
@@ -81,7 +116,8 @@ export interface Prompt<Target> extends Pick<Action<Target>, "name" | "call" | "
   fieldError?: (answer: string, target: Target) => string;
   /** Reason shown on the disabled button when there are no options. */
   nothing?: string;
-  alternative?: Alternative<Prompt<Target>>;
+  alternative?: Alternative<Prompt<Target>, Target>;
+  calls?: (target: Target, answer: string) => Call[];
   run: (target: Target, answer: string, meta: Meta) => Promise<ActionResult>;
   command: (target: Target, answer: string) => string[];
 }

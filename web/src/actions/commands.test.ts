@@ -238,7 +238,7 @@ function containerCommands(): string[][] {
     container.undo.command(create(VmSchema, { name: "web" })),
     ...(["registry", "application", "system"] as const).map(from => source.commandOf({ ...nginx, from })),
     secret.commandOf({ name: "key", content: new Blob(), replace: true }),
-    secret.remove.command({ name: "key", vms: [] }),
+    secret.remove.command({ name: "key" }),
     registry.commandOf({ ...registry.EMPTY, host: "registry.example.org", user: "ann", caPem: "PEM" }),
     registry.commandOf({ ...registry.EMPTY, host: "registry.example.org", plainHttp: true }),
     registry.commandOf({ ...registry.EMPTY, host: "registry.example.org", user: "ann", sharedWith: "all" }),
@@ -563,11 +563,7 @@ test("only changed fields are sent", () => {
   expect(settings.fieldErrorsOf({ ...before, priority: "256", name: "" })).toHaveProperty("priority");
 });
 
-test("a running VM gets memory at once as far as it has booted for that", () => {
-  const vm = create(VmSchema, { state: "running", spec: { bus: "pci", memoryMaxBytes: 8n << 30n } });
-  expect(settings.effectOf(vm)).toContain("memory up to 8 GiB");
-  expect(settings.effectOf({ ...vm, pending: ["memory_max_bytes"] })).not.toContain("memory");
-  expect(settings.effectOf({ ...vm, state: "stopped" })).toBe("");
+test("maximum memory needs hot-plug, and is a small multiple of the memory", () => {
   const web = create(VmSchema, { name: "web", vcpus: 1, memoryBytes: 2n << 30n, haPriority: 1 });
   const draft = settings.draftOf(web);
   const mistakesWith = (memoryMax: string, bus: string) =>
@@ -578,16 +574,14 @@ test("a running VM gets memory at once as far as it has booted for that", () => 
   expect(mistakesWith("8 GiB", "mmio")).toEqual(["memoryMax"]);
 });
 
-test("a revert spares a protected VM and names the disks that it skips", () => {
+test("a revert spares a protected VM and skips the disks that have changed", () => {
   const vm = create(VmSchema, { name: "web", state: "stopped", disks: ["data", "new"] });
   const disks = ["data@monday", "old@monday"];
   const monday = create(VmSnapshotSchema, { name: "monday", state: "ready", disks });
   expect(snapshot.revert.disabledReason({ vm, snapshot: monday })).toBe("");
-  expect(snapshot.otherDisks({ vm, snapshot: monday })).toEqual(["old", "new"]);
-  expect(snapshot.revert.confirm?.({ vm, snapshot: monday }).effects.join()).toContain("old and new");
+  expect(snapshot.revert.command({ vm, snapshot: monday })).toContain("--disks");
   const refusal = (more: Partial<Vm>) =>
     snapshot.revert.disabledReason({ vm: { ...vm, ...more }, snapshot: monday });
   expect(refusal({ state: "running" })).toBe("");
   expect(refusal({ state: "running", protected: true })).toContain("protected");
-  expect(refusal({ disks: ["new"] })).toContain("None of the snapshot's disks");
 });

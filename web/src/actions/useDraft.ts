@@ -10,6 +10,18 @@ export function changesOf<Draft extends object>(before: Draft, after: Draft): Pa
   return changes;
 }
 
+/** Applies an edit of a list to its current value, which keeps what other users have added or removed meanwhile. */
+export function mergeList(
+  before: readonly string[],
+  after: readonly string[],
+  current: readonly string[],
+): string[] {
+  return [
+    ...after.filter(item => current.includes(item) || !before.includes(item)),
+    ...current.filter(item => !before.includes(item) && !after.includes(item)),
+  ];
+}
+
 /** Holds the state of a settings form. `fieldErrorsOf` returns validation errors by field. */
 export function useDraft<Draft extends object>(
   before: Draft,

@@ -23,6 +23,7 @@ export const KINDS: Readonly<Record<string, string>> = {
   host: "Hosts",
   disk: "Disks",
   network: "Networks",
+  firewall: "Firewall",
   template: "Templates",
   group: "Groups",
   cluster: "Clusters",
@@ -39,11 +40,13 @@ interface Entry {
   kind: string;
   object: string;
   message: string;
+  user?: string;
+  changes?: readonly string[];
 }
 
-export function fits({ kind, object, message }: Entry, filter: Filter): boolean {
+export function fits({ kind, object, message, user = "", changes = [] }: Entry, filter: Filter): boolean {
   const { name, rest } = sentenceOf({ object, message });
-  const text = `${object} ${message} ${name}${rest}`.toLowerCase();
+  const text = `${object} ${message} ${name}${rest} ${user} ${changes.join(" ")}`.toLowerCase();
   const words = filter.find.toLowerCase().split(/\s+/);
   return (
     (!filter.kind || kind.startsWith(`${filter.kind}.`)) &&

@@ -2,7 +2,7 @@ import { create } from "@bufbuild/protobuf";
 import { expect, test } from "vitest";
 import { EventSchema } from "../api/gen/pool/v1/common_pb.ts";
 import { fits } from "./filter.ts";
-import { summarize } from "./sentences.ts";
+import { sentenceOf, summarize } from "./sentences.ts";
 
 type Row = [revision: number, kind: string, object: string, message: string];
 
@@ -33,6 +33,32 @@ test.each([
   ["host h3", "is down: it stopped renewing its lease", "Host h3 is down: it stopped renewing its lease."],
 ])("%s: %s", (object, message, sentence) => {
   expect(read([1, "", object, message])).toEqual([sentence]);
+});
+
+test.each([
+  ["network lan", "created", "ann", "Network lan was created by ann."],
+  [
+    "vm web",
+    "changed nics, by user-ann/token-12",
+    "ann (token-12)",
+    "VM web was changed by ann (token-12): nics.",
+  ],
+  ["vm web", "stop requested by user-ann/token-7", "ann", "VM web was asked to stop by ann."],
+  ["host h2", "is cordoned", "ann", "Host h2 is cordoned, caused by ann."],
+])("%s: %s names its user once", (object, message, user, sentence) => {
+  const { noun, name, rest } = sentenceOf({ object, message, user });
+  expect(`${noun} ${name}${rest}`).toBe(sentence);
+});
+
+test("a failed task names and links its object", () => {
+  expect(
+    sentenceOf({ object: "task task-9", message: "backup.run failed: vm shop: the target is full" }),
+  ).toEqual({
+    noun: "Task “Back up” of",
+    name: "VM shop",
+    object: "vm shop",
+    rest: " failed: the target is full.",
+  });
 });
 
 const step = (at: number, message: string): Row => [at, "migration.phase", "migration mig-5", message];

@@ -8,6 +8,8 @@ export interface Sentence {
   noun: string;
   name: string;
   rest: string;
+  /** The object that `name` links to, if it is not that of the event. */
+  object?: string;
 }
 
 const REWRITES: readonly (readonly [RegExp, string])[] = [
@@ -21,7 +23,7 @@ const REWRITES: readonly (readonly [RegExp, string])[] = [
   [/^has ((?:host|VM) \S+) now by/, "was given $1 by"],
   [/^(stop|reboot|pause|resume|suspend) requested/, "was asked to $1"],
   [/^to (stop|reboot|pause|resume|be suspended) by/, "was asked to $1 by"],
-  [/^changed (.+) (by \S+|by the system)$/, "was changed $2: $1"],
+  [/^changed (.+) (by \S+(?: \(.+\))?|by the system)$/, "was changed $2: $1"],
   [/^(created|imported), /, "$1 with "],
   [/^the pool was founded$/, "created"],
   [/^serves$/, "is in service"],
@@ -31,31 +33,52 @@ const ACTIVE =
 const PASSIVE =
   /^(not )?(created|deleted|added|removed|changed|renamed|placed|taken|requested|revoked|imported|restored|replaced|suspended|cancelled|confirmed|declared|made|moved|served|updated|found)\b/;
 const OUTCOME = /^(done|failed|cancelled)\b/;
+/** A failed task's outcome, with its object and its problem. */
+const FAILURE = /^failed: ((?:vm|volume|host|disk|snapshot|template|backup \w+) \S+): (.*)/s;
+const PRINCIPAL = /,? by (user-\S+|host-\d+)$/;
 const PHASE = /^(queued|intent|prepared|copying|paused|committed)$/;
 const START = /^(?:migrating )?(vm \S+) (?:is to move )?from host (\S+) to host ([\w.-]+)(.*)/;
 
-function predicateOf(message: string): string {
-  const named = message.replace(/,? by (user-\S+|host-\d+)$/, (_, principal: string) =>
-    principal.startsWith("host-") ? " by the system" : ` by ${principalName(principal)}`,
+function predicateOf(message: string, user = ""): string {
+  const named = message.replace(PRINCIPAL, (_, principal: string) =>
+    principal.startsWith("host-") ? " by the system" : ` by ${user || principalName(principal)}`,
   );
   const text = REWRITES.reduce((text, [from, to]) => text.replace(from, to), named).replace(
     /^done$/,
     "finished",
   );
   const link = ACTIVE.test(text) ? " " : PASSIVE.test(text) ? " was " : ": ";
-  return `${link}${text}${/[.!?]$/.test(text) ? "" : "."}`;
+  const isAttributed = !user || PRINCIPAL.test(message) || message.includes(` by ${user}`);
+  const whole = isAttributed
+    ? text
+    : `${text}${link === " was " && !text.includes(":") ? "" : ", caused"} by ${user}`;
+  return `${link}${whole}${/[.!?]$/.test(whole) ? "" : "."}`;
 }
 
-export function sentenceOf({ object, message }: Pick<Event, "object" | "message">): Sentence {
+export function sentenceOf({
+  object,
+  message,
+  user,
+}: Pick<Event, "object" | "message"> & { user?: string }): Sentence {
   const { kind, name } = objectOf(object);
   if (kind === "task") {
     const { kind, name: outcome } = objectOf(message);
+    const [, subject, problem = ""] = FAILURE.exec(outcome) ?? [];
+    if (subject) {
+      const name = subject.replace(/^vm /, "VM ");
+      return {
+        noun: `Task “${taskLabel({ kind })}” of`,
+        name,
+        object: subject,
+        rest: predicateOf(`failed: ${problem}`),
+      };
+    }
     if (OUTCOME.test(outcome))
       return { noun: "Task", name: `“${taskLabel({ kind })}”`, rest: predicateOf(outcome) };
   }
   const noun = kind === "vm" ? "VM" : kind.charAt(0).toUpperCase() + kind.slice(1);
   const isPhase = kind === "migration" && PHASE.test(message);
-  return { noun, name, rest: isPhase ? ` reached the phase “${message}”.` : predicateOf(message) };
+  return { noun, name, rest: isPhase ? ` reached the phase “${message}”.` : predicateOf(message, user) };
 }
 
 /** Turns events, newest first, into rows. A migration takes one row, and a successful task that has another event none. */
@@ -86,7 +109,7 @@ export function summarize(events: readonly Event[]): (Sentence & { event: Event 
     summaries.set(last, {
       noun: "Migration of",
       name: `${objectOf(vm).name} from ${source} to ${to}`,
-      rest: outcome,
+      rest: end && start.user ? `${outcome} Requested by ${start.user}.` : outcome,
     });
   }
   const reported = new Set(events.filter(event => event.kind !== "task.ended").map(event => event.revision));

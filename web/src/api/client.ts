@@ -34,11 +34,15 @@ type TypedClient<Methods> = {
     : never;
 };
 
+export function connection(): Transport {
+  transport ??= createGrpcWebTransport({ baseUrl: location.origin, interceptors: [bind] });
+  return withConfirmation(transport);
+}
+
 export function client<Service extends DescService>(service: Service): TypedClient<Client<Service>> {
   let found = clients.get(service.typeName);
   if (!found) {
-    transport ??= createGrpcWebTransport({ baseUrl: location.origin, interceptors: [bind] });
-    found = createClient(service, withConfirmation(transport));
+    found = createClient(service, connection());
     clients.set(service.typeName, found);
   }
   return found as TypedClient<Client<Service>>;

@@ -1,5 +1,7 @@
 import { Code, ConnectError } from "@connectrpc/connect";
-import { ErrorDetailSchema } from "./gen/pool/v1/common_pb.ts";
+import { type ErrorDetail, ErrorDetailSchema } from "./gen/pool/v1/common_pb.ts";
+import type { DryRunRefusal } from "./gen/pool/v1/dry_run_pb.ts";
+import { remedyFor } from "./remedies.ts";
 
 /** A failed call, described for the user. */
 export interface Fault {
@@ -24,14 +26,20 @@ const UNDECIDED = new Set([
 
 export function faultOf(error: unknown): Fault {
   const failure = ConnectError.from(error);
-  const detail = failure.findDetails(ErrorDetailSchema)[0];
+  return describe(failure, failure.findDetails(ErrorDetailSchema)[0]);
+}
+
+export const refusalOf = ({ message, code, detail }: DryRunRefusal): Fault =>
+  describe(new ConnectError(message, code), detail);
+
+function describe(failure: ConnectError, detail: ErrorDetail | undefined): Fault {
   const hasAnswer = detail !== undefined || !UNDECIDED.has(failure.code);
   const isSilent = !hasAnswer && /fetch|network|load failed/i.test(failure.rawMessage);
   return {
     message: isSilent ? "The host is not responding." : sentence(failure.rawMessage || "The request failed."),
     remedy: isSilent
       ? "Try again. Retrying is safe: the request is applied only once."
-      : sentence(detail?.remedy ?? ""),
+      : sentence(detail ? remedyFor(detail) : ""),
     reason: detail?.reason ?? "",
     object: detail?.object ?? "",
     isFinal: hasAnswer && !UNDECIDED.has(failure.code),
@@ -45,5 +53,5 @@ export function sentence(text: string): string {
   // Do not capitalize a name or a command.
   const isWord = /^[a-z]+ /.test(text) && !/^(poolctl|poold) /.test(text);
   const begun = isWord ? first.toUpperCase() + text.slice(1) : text;
-  return begun && !/[.!?`]$/.test(begun) ? `${begun}.` : begun;
+  return begun && !/[.!?]$/.test(begun) ? `${begun}.` : begun;
 }

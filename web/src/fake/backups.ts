@@ -13,6 +13,7 @@ const TARGET = {
   storage: "folder",
   location: "/mnt/backup",
   repositories: 5,
+  hasPoolBackup: true,
   storedBytes: 164n * GIB,
   hosts: [{ host: "h1" }, { host: "h2" }, { host: "h3", problem: "/mnt/backup has no target.json" }],
 };
@@ -73,7 +74,7 @@ export function serveBackups(router: ConnectRouter, world: World): void {
   router.service(BackupService, {
     listRepositories: () => ({ repositories: sample(REPOSITORIES) }),
     list: ({ source }) => ({ backups: BACKUPS.filter(backup => backup.repository === source) }),
-    show: () => ({ networks: ["lan"] }),
+    show: () => ({ networks: ["lan", "back"] }),
     async *files({ path }) {
       if (path) yield { file: { path: "etc", fileType: "directory" } };
       if (path) yield { file: { path: "notes.txt", fileType: "file", sizeBytes: 2048n } };

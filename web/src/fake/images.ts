@@ -4,7 +4,10 @@ import { missing } from "./refuse.ts";
 import type { World } from "./world.ts";
 
 export function serveImages(router: ConnectRouter, world: World): void {
-  const images = [{ id: 31n, name: "vmlinux-6.12", sizeBytes: 14n << 20n, hosts: ["h1", "h2"] }];
+  const images = [
+    { id: 31n, name: "vmlinux-6.12", sizeBytes: 14n << 20n, hosts: ["h1", "h2"], isCd: false },
+    { id: 32n, name: "rescue", sizeBytes: 700n << 20n, hosts: ["h1"], isCd: true },
+  ];
   router.service(ImageService, {
     list: () => ({ images }),
     delete: ({ image: name }) => {

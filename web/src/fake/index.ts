@@ -4,6 +4,7 @@ import { serveBackups } from "./backups.ts";
 import { serveClusters } from "./clusters.ts";
 import { addIngress, serveContainers } from "./containers.ts";
 import { serveDisks } from "./disks.ts";
+import { serveDryRun } from "./dryRun.ts";
 import { serveFirewall } from "./firewall.ts";
 import { serveImages } from "./images.ts";
 import { serveMonitoring } from "./monitoring.ts";
@@ -41,6 +42,7 @@ export async function install(): Promise<void> {
       serveImages(router, world);
       serveClusters(router, world);
       serveBackups(router, world);
+      serveDryRun(router, world, scene);
       serveDisks(router, world);
       serveMonitoring(router, world);
       serveVolumes(router, world);

@@ -1,6 +1,7 @@
 import { create, isFieldSet } from "@bufbuild/protobuf";
 import type { ServiceImpl } from "@connectrpc/connect";
 import { HA_PRIORITY_DEFAULT, MEMORY_GROWTH_MAX, VM_REVERT_KEEP_MS, VM_RULES } from "../api/gen/limits.ts";
+import type { Nic } from "../api/gen/pool/v1/network_pb.ts";
 import {
   type Vm,
   VmGuestSchema,
@@ -23,6 +24,8 @@ export function serveLifecycle(world: World): Partial<ServiceImpl<typeof VmServi
   const found = (name: string): Vm => world.vm(name) ?? missing("vm", name);
   /** Configured disks by VM ID, where they differ from those that the guest has. */
   const wanted = new Map<bigint, string[]>();
+  /** Configured NICs by VM ID. The guest releases a NIC that moves to another network only when forced. */
+  const wantedNics = new Map<bigint, Nic[]>();
   /** IDs of VMs that were created without a `spec`, as by an old client. */
   const old = new Set<bigint>();
   const snapshots: VmSnapshot[] = [];
@@ -52,7 +55,7 @@ export function serveLifecycle(world: World): Partial<ServiceImpl<typeof VmServi
         ha,
         haPriority,
         disks: wanted.get(vm.id) ?? vm.disks,
-        nics,
+        nics: wantedNics.get(vm.id) ?? nics,
         pc: vm.pc,
         firewall: { names: vm.ruleSets },
         container: vm.container && { secrets: ["key:tls.key"] },
@@ -92,19 +95,22 @@ export function serveLifecycle(world: World): Partial<ServiceImpl<typeof VmServi
       const pending = AT_NEXT_BOOT.filter(
         field => (spec && isFieldSet(spec, field)) || row.pending.includes(field.name),
       ).map(field => field.name);
-      if (used.length > 0) pending.push("disks");
+      const nics = [
+        ...(wantedNics.get(row.id) ?? row.nics).map(nic => changeNics.reduce(changeNic, nic)),
+        ...(spec?.nics ?? []).map(nic => ({ ...nic, mac: nic.mac || `0a:00:00:00:96:0${row.nics.length}` })),
+      ];
+      wantedNics.set(row.id, nics);
+      const held = (nic: Nic) =>
+        row.host && !force
+          ? row.nics.find(each => each.mac === nic.mac && each.network !== nic.network)
+          : undefined;
+      const pendingOnGuest = [...(used.length > 0 ? ["disks"] : []), ...(nics.some(held) ? ["nics"] : [])];
       world.say("vm.changed", `vm ${row.name}`, "changed by ann");
       return world.vms.put({
         ...row,
         name: name || row.name,
         disks: [...disks, ...used],
-        nics: [
-          ...row.nics.map(nic => changeNics.reduce(changeNic, nic)),
-          ...(spec?.nics ?? []).map(nic => ({
-            ...nic,
-            mac: nic.mac || `0a:00:00:00:96:0${row.nics.length}`,
-          })),
-        ],
+        nics: nics.map(nic => held(nic) ?? nic),
         pc: row.pc && {
           ...row.pc,
           ...spec?.pc,
@@ -114,7 +120,8 @@ export function serveLifecycle(world: World): Partial<ServiceImpl<typeof VmServi
         ruleSets: spec?.firewall?.names ?? row.ruleSets,
         memoryBytes: spec?.memoryBytes ?? row.memoryBytes,
         haPriority: spec?.haPriority ?? row.haPriority,
-        pending: row.host ? pending : [],
+        pending: row.host ? [...pending, ...pendingOnGuest] : [],
+        pendingOnGuest,
       });
     },
     // Only a host writes real descriptors, and the tests with real hosts check them.

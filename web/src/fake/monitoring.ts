@@ -47,8 +47,9 @@ export function serveMonitoring(router: ConnectRouter, world: World): void {
     list: () => ({ silences }),
     create: ({ alert, object, comment, durationMs }) => {
       const endsMs = BigInt(Date.now()) + durationMs;
+      const warning = object.startsWith("vm ") && !world.vm(object.slice(3)) ? `there is no ${object}` : "";
       silences.push(
-        create(SilenceSchema, { id: world.id(), alert, object, comment, principal: "ann", endsMs }),
+        create(SilenceSchema, { id: world.id(), alert, object, comment, principal: "ann", endsMs, warning }),
       );
       return {};
     },

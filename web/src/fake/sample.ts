@@ -22,6 +22,7 @@ export type Scene =
   | "silent"
   | "login"
   | "private"
+  | "drained"
   | "imports"
   | "limited"
   | "viewer";
@@ -150,6 +151,13 @@ function addImports(world: World): void {
     world.tasks.put({ ...world.addTask("volume.import", `volume ${disk}`), progress });
 }
 
+function drain(world: World, name: string): void {
+  for (const vm of world.vms.all.values()) if (vm.host === name) world.vms.put({ ...vm, host: "h5" });
+  const row = world.host(name);
+  if (row) world.hosts.put({ ...row, state: "maintenance", duty: "maintenance" });
+  world.count();
+}
+
 /** Converts GiB to bytes, rounded to whole MiB. */
 const size = (gib: number): bigint => BigInt(Math.round(gib * 1024)) * 1024n ** 2n;
 const hex = (number: number): string => number.toString(16).padStart(2, "0");
@@ -192,7 +200,7 @@ export function fill(world: World, scene: Scene): void {
     }
   }
   const stopped = world.vm("kiosk");
-  if (stopped) world.vms.put({ ...stopped, state: "stopped", host: "" });
+  if (stopped) world.vms.put({ ...stopped, state: "stopped", host: "", ownDisks: stopped.disks });
   world.count();
   const events: [number, string, string, string][] = [
     [125, "vm.created", "vm wiki-2", "created by user-ops"],
@@ -216,6 +224,7 @@ export function fill(world: World, scene: Scene): void {
   for (const [minutes, kind, object, message] of events.toSorted((one, other) => other[0] - one[0]))
     world.say(kind, object, message, minutes * MINUTE);
   if (scene === "imports") addImports(world);
+  if (scene === "drained") drain(world, "h3");
   if (scene === "held") world.setPool({ haBraked: true });
   if (scene === "lost") loseVolume(world);
   if (scene === "no-quorum") world.missing = ["h3", "h4", "h5"];

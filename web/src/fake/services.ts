@@ -118,10 +118,10 @@ export function serveRest(router: ConnectRouter, world: World, scene: Scene): vo
       return group;
     },
   });
-  serveHosts(router, world);
+  serveHosts(router, world, scene);
 }
 
-function serveHosts(router: ConnectRouter, world: World): void {
+function serveHosts(router: ConnectRouter, world: World, scene: Scene): void {
   const found = (name: string): Host => world.host(name) ?? missing("host", name);
   const duty = (name: string, next: string): Host => {
     world.say("host.duty", `host ${name}`, `is ${next}`);
@@ -165,6 +165,7 @@ function serveHosts(router: ConnectRouter, world: World): void {
         moves: moving.map((vm, at) => ({ vm: vm.name, source: ref, target: target(ref, at) })),
         stays: staying,
         volumesShort: 31,
+        stopObstacles: scene === "drained" ? ["host h4 is down, so the pool would lose its quorum"] : [],
       };
     },
     drain: ({ host }) => {

@@ -74,6 +74,8 @@ export class World {
     leader: "h1",
     voters: ["h1", "h2", "h3"],
     replicasDefault: REPLICAS_DEFAULT,
+    usableBytes: 4500n * GIB,
+    usableFreeBytes: 2700n * GIB,
     balanceThresholdPercent: BALANCE_THRESHOLD_PERCENT,
     cpuOvercommit: CPU_OVERCOMMIT,
     featureLevel: 8,

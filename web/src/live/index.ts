@@ -3,6 +3,7 @@ import { client } from "../api/client.ts";
 import type { Figures } from "../api/gen/pool/v1/figures_pb.ts";
 import { LiveService } from "../api/gen/pool/v1/live_pb.ts";
 import type { Host, Vm, Volume } from "../api/model.ts";
+import { loadUser } from "./session.ts";
 import { type Snapshot, Store } from "./store.ts";
 import { type Connection, Stream } from "./stream.ts";
 
@@ -17,6 +18,10 @@ const stream = new Stream({
   open: signal => client(LiveService).watch({}, { signal }),
   take: update => {
     if (update.pass) pass = update.pass;
+    // The host ends the stream when the user's role or selector changes.
+    const isReopened = update.reset && store.snapshot().isReady;
+    const hasUserEvent = !update.reset && update.events.some(event => event.kind === "user.changed");
+    if (isReopened || hasUserEvent) loadUser().catch(() => undefined);
     store.apply(update);
   },
   tell: next => {

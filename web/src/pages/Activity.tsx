@@ -1,5 +1,6 @@
 import { useEffect, useState } from "react";
-import { Button, FaultText } from "../actions/ActionButton.tsx";
+import { Button } from "../actions/ActionButton.tsx";
+import { FaultText } from "../actions/FaultText.tsx";
 import { commandOf, type Filter, fits, KINDS, read } from "../activity/filter.ts";
 import { client } from "../api/client.ts";
 import { type AuditRecord, EventService } from "../api/gen/pool/v1/pool_pb.ts";
@@ -144,7 +145,7 @@ function AllEvents({ filter }: { filter: Filter }) {
       <div className="tools">
         <Check label="Show raw events" value={isRaw} onChange={setRaw} />
       </div>
-      <Events events={shown} isRaw={isRaw} />
+      <Events events={value || fault || shown.length > 0 ? shown : undefined} isRaw={isRaw} />
       <FaultText fault={fault} />
       <div className="tools" style={{ marginTop: 12 }}>
         {!value?.isAll && (
@@ -173,6 +174,7 @@ function Audit({ filter }: { filter: Filter }) {
   if (!records) return answer.fault ? <FaultText fault={answer.fault} /> : <Loading />;
   return (
     <>
+      {records.length === 0 && <p className="soft">No matching audit records.</p>}
       <ul className="list ev">
         {records.slice(0, CHANGES_MAX).map((record: AuditRecord) => (
           <li key={`${record.revision} ${record.object}`}>

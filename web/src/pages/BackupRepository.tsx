@@ -1,6 +1,7 @@
 import { Link, useParams } from "react-router";
-import { ActionButton, FaultText } from "../actions/ActionButton.tsx";
+import { ActionButton } from "../actions/ActionButton.tsx";
 import { backUp, backUpPool, prune, removeAll, sourceOf } from "../actions/backup/repository.ts";
+import { FaultText } from "../actions/FaultText.tsx";
 import { useTitle } from "../live/index.ts";
 import { Empty, Loading } from "../ui/Notice.tsx";
 import { Text } from "../ui/Text.tsx";

@@ -1,5 +1,5 @@
 import { Link } from "react-router";
-import { FaultText } from "../actions/ActionButton.tsx";
+import { FaultText } from "../actions/FaultText.tsx";
 import type { BackupRepository } from "../api/gen/pool/v1/backup_pb.ts";
 import { useTitle } from "../live/index.ts";
 import { bytes, moment } from "../ui/format.ts";
@@ -82,7 +82,7 @@ export default function Backups() {
       {!value && !fault && <Loading />}
       {value && (
         <>
-          <Targets repositories={value.repositories} targets={value.targets} onChange={again} />
+          <Targets targets={value.targets} onChange={again} />
           <Plans plans={value.plans} targets={value.targets} onChange={again} />
           <BackupTasks />
           <section>

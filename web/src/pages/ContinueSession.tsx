@@ -1,5 +1,5 @@
 import { useEffect, useState } from "react";
-import { FaultText } from "../actions/ActionButton.tsx";
+import { FaultText } from "../actions/FaultText.tsx";
 import { client } from "../api/client.ts";
 import { type Fault, faultOf } from "../api/errors.ts";
 import { UserService } from "../api/gen/pool/v1/pool_pb.ts";

@@ -1,12 +1,12 @@
 import { useEffect, useRef, useState } from "react";
 import { Link, useParams } from "react-router";
-import { ActionButton, FaultText } from "../actions/ActionButton.tsx";
+import { ActionButton } from "../actions/ActionButton.tsx";
+import type { Action } from "../actions/action.ts";
+import { FaultText } from "../actions/FaultText.tsx";
 import { drain, restore, uncordon } from "../actions/host/host.ts";
-import { client } from "../api/client.ts";
-import { type DrainPlan, HostService } from "../api/gen/pool/v1/pool_pb.ts";
+import type { DrainPlan } from "../api/gen/pool/v1/pool_pb.ts";
 import type { Host, Migration, Vm } from "../api/model.ts";
-import { useQuery } from "../api/useQuery.ts";
-import { hostPath, isOffForMaintenance, vmPath } from "../display.ts";
+import { hostPath, hostSentence, isUp, vmPath } from "../display.ts";
 import { useHost, useIsReady, useLive, useTitle } from "../live/index.ts";
 import { copiedPermille } from "../migration/progress.ts";
 import { Command } from "../ui/Command.tsx";
@@ -15,6 +15,7 @@ import { Loading } from "../ui/Notice.tsx";
 import { Bar, Glyph, State } from "../ui/State.tsx";
 import { quoted } from "../ui/shell.ts";
 import { Text } from "../ui/Text.tsx";
+import { useDrainPlan } from "./host/useDrainPlan.ts";
 import { NotFound } from "./parts/NotFound.tsx";
 
 /** Shows a host's drain plan, then the progress per VM, and the impact on volumes while the host is off. */
@@ -25,8 +26,47 @@ export default function Drain() {
   useTitle(`Drain ${name}`);
   if (!isReady) return <Loading />;
   if (!host) return <NotFound object={`host ${name}`} noun="host" list="/" />;
-  return <DrainDetails host={host} />;
+  return isUp(host) ? <DrainDetails host={host} /> : <Off host={host} />;
 }
+
+/** A plan assumes a running host, so a host that is off shows the present health of the volumes instead. */
+function Off({ host }: { host: Host }) {
+  const byHealth = Map.groupBy(
+    useLive(pool => pool.volumes).filter(volume => volume.health !== "healthy"),
+    volume => volume.health,
+  );
+  return (
+    <>
+      <div className="head">
+        <div>
+          <h1>{host.name} is not up</h1>
+          <p role="status">
+            {hostSentence(host)} {host.vms.length > 0 && "Its VMs cannot be live-migrated."}
+          </p>
+        </div>
+        <div className="acts">
+          <Link className="btn" to={hostPath(host.name)}>
+            Open {host.name}
+          </Link>
+        </div>
+      </div>
+      {[...byHealth].map(([health, { length }]) => (
+        <p key={health}>
+          <Glyph tone="warn" />{" "}
+          <Link
+            to={`/volumes?health=${health}`}
+          >{`${count(length, "volume is", "volumes are")} ${health}`}</Link>
+        </p>
+      ))}
+    </>
+  );
+}
+
+/** Leads to the host's page afterwards, because this page would offer the next drain. */
+const leaving = (action: Action<Host>): Action<Host> => ({
+  ...action,
+  run: async (host, meta) => ({ ...(await action.run(host, meta)), path: hostPath(host.name) }),
+});
 
 const useDrainTask = (host: Host) =>
   useLive(pool =>
@@ -36,17 +76,7 @@ const useDrainTask = (host: Host) =>
 function DrainDetails({ host }: { host: Host }) {
   const vms = useLive(pool => pool.vms).filter(vm => vm.host === host.name);
   const isActive = host.duty === "active" || host.duty === "cordoned" || !host.duty;
-  // Whether the host may stop depends on the other hosts and on the replicas.
-  const health = useLive(pool =>
-    [
-      ...pool.hosts.map(each => [each.state, each.role, each.problem]),
-      pool.volumes.flatMap(each => each.replicas).filter(each => each.state === "in-sync").length,
-    ].join(),
-  );
-  const plan = useQuery(
-    signal => client(HostService).planDrain({ ref: host.name }, { signal }),
-    [host.name, host.duty, isActive && vms.map(vm => vm.id), health],
-  );
+  const plan = useDrainPlan(host, isActive ? vms.map(vm => vm.id) : []);
   // A partial drain ends with the host cordoned. Keep showing its result instead of the plan.
   const [isBegun, setBegun] = useState(false);
   const taskId = useDrainTask(host)?.id;
@@ -141,7 +171,7 @@ function BlockedVms({ plan }: { plan: DrainPlan }) {
 function VolumeImpact({ plan }: { plan: DrainPlan }) {
   const { volumesShort, volumesUnavailable, stopObstacles } = plan;
   if (volumesShort === 0 && volumesUnavailable.length + stopObstacles.length === 0)
-    return <p>All volumes keep all of their replicas.</p>;
+    return <p>No volume loses an in-sync replica.</p>;
   return (
     <>
       {stopObstacles.map(text => (
@@ -213,17 +243,15 @@ function Progress({ host, plan, vms }: { host: Host; plan: DrainPlan; vms: reado
                 : `Draining ${host.name}`}
           </h1>
           <p role="status">
-            {isOffForMaintenance(host)
-              ? "Powered off for maintenance."
-              : isEmpty
-                ? plan.stopObstacles.length > 0
-                  ? "Do not power off the host yet."
-                  : "You can power off the host now."
-                : `${count(vms.length, "VM")} remaining, ${bytes(now)} of memory.`}
+            {isEmpty
+              ? plan.stopObstacles.length > 0
+                ? "Do not power off the host yet."
+                : "You can power off the host now."
+              : `${count(vms.length, "VM")} remaining, ${bytes(now)} of memory.`}
           </p>
         </div>
         <div className="acts">
-          <ActionButton action={host.duty === "cordoned" ? uncordon : restore} target={host} />
+          <ActionButton action={leaving(host.duty === "cordoned" ? uncordon : restore)} target={host} />
           <Link className="btn" to={hostPath(host.name)}>
             Open {host.name}
           </Link>

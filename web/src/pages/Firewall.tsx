@@ -1,7 +1,8 @@
 import { useState } from "react";
-import { ActionButton, FaultText } from "../actions/ActionButton.tsx";
+import { ActionButton } from "../actions/ActionButton.tsx";
 import { andThen } from "../actions/action.ts";
 import { DialogButton } from "../actions/DialogButton.tsx";
+import { FaultText } from "../actions/FaultText.tsx";
 import { FormDialog } from "../actions/FormDialog.tsx";
 import {
   commandOf,
@@ -11,6 +12,7 @@ import {
   fieldErrorsOf,
   remove,
   set,
+  setCall,
 } from "../actions/network/firewall.ts";
 import { useDraft, useValues } from "../actions/useDraft.ts";
 import { client } from "../api/client.ts";
@@ -20,9 +22,10 @@ import {
   type Firewall as RuleSet,
 } from "../api/gen/pool/v1/firewall_pb.ts";
 import { usePolledQuery } from "../api/useQuery.ts";
+import { whyForeign } from "../display.ts";
 import { useLive, useTitle } from "../live/index.ts";
 import { TextField } from "../ui/Form.tsx";
-import { list } from "../ui/format.ts";
+import { count, list } from "../ui/format.ts";
 import { Loading } from "../ui/Notice.tsx";
 import { type Field, Note, Records } from "../ui/Records.tsx";
 import { Glyph, State } from "../ui/State.tsx";
@@ -47,9 +50,13 @@ const FIELDS: readonly Field<RuleSet>[] = [
   { head: "Outbound", cell: each => <Lines lines={each.outbound} empty="no rules" /> },
   {
     head: "VMs",
-    cell: ({ vms, selector }) => (
+    cell: ({ vms, hiddenVms, selector }) => (
       <>
-        <Text>{list(vms) || "none"}</Text>
+        <Text>
+          {[list(vms), hiddenVms > 0 && `${count(hiddenVms, "VM")} that you cannot see`]
+            .filter(Boolean)
+            .join(", and ") || "none"}
+        </Text>
         <Note text={selector && `selector ${selector}`} />
       </>
     ),
@@ -88,8 +95,8 @@ export default function Firewall() {
           fields={FIELDS}
           actions={each => (
             <>
-              <DialogButton name="Edit" call="FirewallService/Set" needs="operator">
-                {close => <RuleSetDialog before={each} onChange={again} onClose={close} />}
+              <DialogButton name="Edit" call="FirewallService/Set" needs="operator" why={whyForeign(each)}>
+                {close => <RuleSetDialog current={each} onChange={again} onClose={close} />}
               </DialogButton>
               <ActionButton action={andThen(remove, again)} target={each} />
             </>
@@ -103,12 +110,14 @@ export default function Firewall() {
 }
 
 interface DialogProperties {
-  before?: RuleSet;
+  /** Absent for a new rule set. */
+  current?: RuleSet;
   onChange: () => void;
   onClose: () => void;
 }
 
-function RuleSetDialog({ before, onChange, onClose }: DialogProperties) {
+function RuleSetDialog({ current, onChange, onClose }: DialogProperties) {
+  const [before] = useState(current);
   const { draft, changes, isReady, field } = useDraft(draftOf(before), fieldErrorsOf);
   return (
     <FormDialog
@@ -116,7 +125,8 @@ function RuleSetDialog({ before, onChange, onClose }: DialogProperties) {
       verb={before ? "Save" : "Create"}
       isReady={isReady && Boolean(draft.name)}
       command={isReady ? commandOf(before ? "set" : "create", draft.name, changes) : []}
-      submit={meta => (before ? set(before.name, changes, meta) : create(draft, meta)).finally(onChange)}
+      call={before && setCall(before, changes, current ?? before)}
+      submit={meta => (before ? set(before, changes, meta) : create(draft, meta)).finally(onChange)}
       onClose={onClose}
     >
       {before ? (

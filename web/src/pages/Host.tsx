@@ -3,6 +3,7 @@ import { Link, useNavigate, useParams } from "react-router";
 import { ActionButton, Button } from "../actions/ActionButton.tsx";
 import { actionsFor, drain } from "../actions/host/host.ts";
 import { client } from "../api/client.ts";
+import { sentence } from "../api/errors.ts";
 import type { Event } from "../api/gen/pool/v1/common_pb.ts";
 import { EventService } from "../api/gen/pool/v1/pool_pb.ts";
 import type { Host as HostRow, Vm, Volume } from "../api/model.ts";
@@ -22,7 +23,7 @@ import {
 import { useHost, useIsReady, useLive, useTitle } from "../live/index.ts";
 import { useMay, useUser } from "../live/session.ts";
 import { bytes, count, moment, percent } from "../ui/format.ts";
-import { Loading } from "../ui/Notice.tsx";
+import { Loading, Strip } from "../ui/Notice.tsx";
 import { Glyph, State } from "../ui/State.tsx";
 import { Text } from "../ui/Text.tsx";
 import { Disks } from "./host/Disks.tsx";
@@ -30,6 +31,7 @@ import { Labels } from "./host/Labels.tsx";
 import { LogDialog } from "./host/Log.tsx";
 import { Rekey } from "./host/Rekey.tsx";
 import { HostSystemFacts } from "./host/System.tsx";
+import { useDrainPlan } from "./host/useDrainPlan.ts";
 import { Events } from "./parts/Events.tsx";
 import { Facts } from "./parts/Facts.tsx";
 import { History } from "./parts/History.tsx";
@@ -82,6 +84,9 @@ function HostDetails({ host }: { host: HostRow }) {
         </div>
         <HostActions host={host} />
       </div>
+      {isUp(host) && host.duty === "maintenance" && may("HostService/PlanDrain") && (
+        <StopObstacles host={host} />
+      )}
       {isUp(host) && !host.witness && !isLimited && (
         <History object={object} memoryBytes={Number(host.vmMemoryBytes)} />
       )}
@@ -127,6 +132,18 @@ function HostDetails({ host }: { host: HostRow }) {
   );
 }
 
+function StopObstacles({ host }: { host: HostRow }) {
+  const obstacles = useDrainPlan(host, []).value?.stopObstacles ?? [];
+  if (obstacles.length === 0) return null;
+  return (
+    <Strip kind="w">
+      <span>
+        <b>Do not power off the host yet.</b> <Text>{obstacles.map(sentence).join(" ")}</Text>
+      </span>
+    </Strip>
+  );
+}
+
 function HostActions({ host }: { host: HostRow }) {
   const navigate = useNavigate();
   const may = useMay();
@@ -148,9 +165,9 @@ function HostActions({ host }: { host: HostRow }) {
           onClick={() => navigate(`${hostPath(host.name)}/drain`)}
         />
       )}
-      {host.duty === "draining" && (
+      {(host.duty === "draining" || (host.duty === "maintenance" && isUp(host))) && (
         <Link className="btn" to={`${hostPath(host.name)}/drain`}>
-          View drain progress
+          {host.duty === "draining" ? "View drain progress" : "View drain result"}
         </Link>
       )}
       {actionsFor(host).map(action => (
@@ -171,7 +188,7 @@ function RecentEvents({ host }: { host: HostRow }) {
         <h2>Recent events</h2>
         <Link to={activityPath(object)}>View all events</Link>
       </div>
-      <Events events={events.value ?? []} about={object} />
+      <Events events={events.value} fault={events.fault} about={object} />
     </section>
   );
 }

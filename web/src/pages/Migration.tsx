@@ -1,14 +1,15 @@
 import { useEffect, useRef, useState } from "react";
 import { Link, useParams } from "react-router";
-import { ActionButton, Button, FaultText } from "../actions/ActionButton.tsx";
+import { ActionButton, Button } from "../actions/ActionButton.tsx";
+import { FaultText } from "../actions/FaultText.tsx";
 import { MigrateDialog } from "../actions/migration/MigrateDialog.tsx";
 import { cancel, migrate } from "../actions/migration/migration.ts";
 import { client } from "../api/client.ts";
 import { type Fault, faultOf, sentence as inFull } from "../api/errors.ts";
 import { MigrationService } from "../api/gen/pool/v1/pool_pb.ts";
 import type { Migration as MigrationRow } from "../api/model.ts";
-import { vmPath } from "../display.ts";
-import { now, useHost, useTitle } from "../live/index.ts";
+import { canMigrate, vmPath } from "../display.ts";
+import { now, useHost, useTitle, useVm } from "../live/index.ts";
 import { copiedPermille } from "../migration/progress.ts";
 import { Track } from "../migration/track.ts";
 import { Command } from "../ui/Command.tsx";
@@ -104,6 +105,15 @@ export default function Migration() {
 function Head({ migration }: { migration: MigrationRow }) {
   const [target, setTarget] = useState<string>();
   const { vm, source, outcome } = migration;
+  const current = useVm(vm);
+  const back = outcome === "done" ? source : migration.target;
+  const why = !current
+    ? `${vm} was deleted or renamed`
+    : !canMigrate(current)
+      ? `${vm} is ${current.state}`
+      : current.host === back
+        ? `${vm} is already on ${back}`
+        : "";
   const goal = migration.target || "another host";
   const title =
     outcome === "done"
@@ -114,7 +124,7 @@ function Head({ migration }: { migration: MigrationRow }) {
           : `Migrating ${vm} to ${goal}`
         : failedAfterCommit(migration)
           ? `Migration of ${vm} to ${goal} failed`
-          : `${vm} remains on ${source}`;
+          : `${vm} stayed on ${source}`;
   return (
     <div className="head">
       <div>
@@ -134,7 +144,8 @@ function Head({ migration }: { migration: MigrationRow }) {
               name={outcome === "done" ? "Migrate back" : "Try again"}
               call="MigrationService/Start"
               needs="operator"
-              onClick={() => setTarget(outcome === "done" ? source : migration.target)}
+              why={why}
+              onClick={() => setTarget(back)}
             />
             <Link className="btn main" to={vmPath(vm)}>
               Open <Text>{vm}</Text>
@@ -203,7 +214,7 @@ function Lane({ migration, permille }: { migration: MigrationRow; permille: numb
     <div className="lane">
       <Endpoint
         host={migration.source}
-        part={isDone ? "source" : runsThere ? "sending remaining pages" : "running here"}
+        part={!isRunning ? "source" : runsThere ? "sending remaining pages" : "running here"}
         kind={runsThere ? "gone" : "here"}
         text={runsThere ? "migrated" : migration.vm}
       />
@@ -237,7 +248,7 @@ function Lane({ migration, permille }: { migration: MigrationRow; permille: numb
       </div>
       <Endpoint
         host={migration.target}
-        part={runsThere ? "running here" : isRunning ? "receiving" : "discarded"}
+        part={isDone ? "target" : runsThere ? "running here" : isRunning ? "receiving" : "discarded"}
         kind={runsThere ? "here" : isRunning ? "fill" : "gone"}
         text={runsThere ? migration.vm : isRunning ? `${migration.vm}, ${got} %` : "memory released"}
         got={got}

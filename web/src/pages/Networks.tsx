@@ -1,10 +1,12 @@
 import { useState } from "react";
-import { ActionButton, Button, FaultText } from "../actions/ActionButton.tsx";
+import { ActionButton, Button } from "../actions/ActionButton.tsx";
+import { FaultText } from "../actions/FaultText.tsx";
 import { FormDialog } from "../actions/FormDialog.tsx";
 import { hasForwards } from "../actions/network/forward.ts";
 import {
   commandOf,
   create,
+  createCall,
   fieldErrorsOf,
   hasLink,
   type Kind,
@@ -16,6 +18,7 @@ import { client } from "../api/client.ts";
 import { NetworkService } from "../api/gen/pool/v1/network_pb.ts";
 import type { Network } from "../api/model.ts";
 import { usePolledQuery } from "../api/useQuery.ts";
+import { whyForeign } from "../display.ts";
 import { useLive, useTitle } from "../live/index.ts";
 import { useUser } from "../live/session.ts";
 import { Choice, Fold, Select, TextField } from "../ui/Form.tsx";
@@ -109,7 +112,13 @@ function NetworkSection({ network, networks, onChange }: SectionProperties) {
           </p>
         </div>
         <div className="acts">
-          <Button name="Edit" call="NetworkService/Set" needs="operator" onClick={() => setOpen(true)} />
+          <Button
+            name="Edit"
+            call="NetworkService/Set"
+            needs="operator"
+            why={whyForeign(network)}
+            onClick={() => setOpen(true)}
+          />
           <ActionButton action={remove} target={network} />
         </div>
       </div>
@@ -125,6 +134,7 @@ function NetworkSection({ network, networks, onChange }: SectionProperties) {
                 name="Reserve a range"
                 call="NetworkService/Set"
                 needs="operator"
+                why={whyForeign(network)}
                 onClick={() => setOpen(true)}
               />
             )}
@@ -196,6 +206,7 @@ function Create({ networks, onClose }: { networks: readonly Network[]; onClose: 
       verb="Create"
       isReady={Object.keys(fieldErrors).length === 0}
       command={commandOf(draft)}
+      call={createCall(draft)}
       submit={meta => create(draft, meta)}
       onClose={onClose}
     >

@@ -1,7 +1,8 @@
 import { lazy, Suspense, useEffect, useRef, useState } from "react";
 import { Link, useNavigate, useSearchParams } from "react-router";
-import { Button, FaultText } from "../actions/ActionButton.tsx";
+import { Button } from "../actions/ActionButton.tsx";
 import { imageOf } from "../actions/container/source.ts";
+import { FaultText } from "../actions/FaultText.tsx";
 import { useValues } from "../actions/useDraft.ts";
 import {
   commandOf,
@@ -25,7 +26,7 @@ import { useLive, useTitle } from "../live/index.ts";
 import { useUnsaved } from "../live/unsaved.ts";
 import { Command } from "../ui/Command.tsx";
 import { Choice, TextField } from "../ui/Form.tsx";
-import { bytes, parseBytes } from "../ui/format.ts";
+import { bytes, exactBytes, parseBytes } from "../ui/format.ts";
 import { Loading } from "../ui/Notice.tsx";
 import { Bar } from "../ui/State.tsx";
 import { quoted } from "../ui/shell.ts";
@@ -168,12 +169,12 @@ function Form({ templates, networks, wanted, keys, reloadKeys }: Properties) {
           />
           <TextField
             label="Memory"
-            placeholder={bytes(first?.spec?.memoryBytes ?? 2n ** 31n)}
+            placeholder={exactBytes(first?.spec?.memoryBytes ?? 2n ** 31n)}
             {...field("memory")}
           />
           <TextField
             label="Disk"
-            placeholder={first?.diskBytes[0] ? bytes(first.diskBytes[0]) : "image size"}
+            placeholder={first?.diskBytes[0] ? exactBytes(first.diskBytes[0]) : "image size"}
             {...field("disk")}
           />
         </div>

@@ -1,4 +1,4 @@
-import { FaultText } from "../actions/ActionButton.tsx";
+import { FaultText } from "../actions/FaultText.tsx";
 import { beginOidc, CONFIRM_PATH, CONFIRMED_CHANNEL, finishOidc } from "../api/oidc.ts";
 import { useQuery } from "../api/useQuery.ts";
 import { useTitle } from "../live/index.ts";

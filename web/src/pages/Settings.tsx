@@ -1,7 +1,8 @@
 import { useState } from "react";
 import { Link, useParams } from "react-router";
-import { ActionButton, FaultText } from "../actions/ActionButton.tsx";
+import { ActionButton } from "../actions/ActionButton.tsx";
 import { supportBundle } from "../actions/admin/support.ts";
+import { FaultText } from "../actions/FaultText.tsx";
 import { client } from "../api/client.ts";
 import { type Fault, faultOf } from "../api/errors.ts";
 import { SessionService } from "../api/gen/pool/v1/session_pb.ts";

@@ -1,11 +1,8 @@
 import { Link } from "react-router";
-import { FaultText } from "../actions/ActionButton.tsx";
+import { FaultText } from "../actions/FaultText.tsx";
 import { add } from "../actions/host/disk.ts";
 import { PromptButton } from "../actions/PromptButton.tsx";
-import { client } from "../api/client.ts";
-import { DiskService } from "../api/gen/pool/v1/pool_pb.ts";
 import type { Disk, Volume } from "../api/model.ts";
-import { useQuery } from "../api/useQuery.ts";
 import { diskTone, volumeTone } from "../display.ts";
 import { useLive, useTitle, useVolumes } from "../live/index.ts";
 import { bytes, count, percent } from "../ui/format.ts";
@@ -14,10 +11,9 @@ import type { Field } from "../ui/Records.tsx";
 import { Note, Records } from "../ui/Records.tsx";
 import { State } from "../ui/State.tsx";
 import { Text } from "../ui/Text.tsx";
-import { DiskActions } from "./host/Disks.tsx";
+import { DiskActions, useDisks } from "./host/Disks.tsx";
 import { ObjectLink } from "./parts/Link.tsx";
 import { sumOf, Totals, Usage } from "./parts/Totals.tsx";
-import { usableBytes } from "./storage/usable.ts";
 
 const LARGEST_SHOWN = 8;
 
@@ -41,13 +37,7 @@ export default function Storage() {
   useTitle("Storage");
   const hosts = useLive(pool => pool.hosts);
   const volumes = useVolumes();
-  const newest = useLive(pool => pool.events.find(event => event.kind === "disk.changed")?.revision);
-  const about = [
-    newest,
-    volumes?.length,
-    hosts.map(host => [host.state, host.storeUsedBytes, host.volatileDisks]),
-  ];
-  const { value, fault } = useQuery(signal => client(DiskService).list({}, { signal }), about);
+  const { value, fault } = useDisks("");
   if (!value || !volumes) return fault ? <FaultText fault={fault} /> : <Loading />;
   const disks = hosts.flatMap(host => value.disks.filter(disk => disk.host === host.name));
   // A host's first row has the button that adds a disk to it.
@@ -92,18 +82,7 @@ export default function Storage() {
 function Capacity({ disks, volumes }: { disks: readonly Disk[]; volumes: readonly Volume[] }) {
   const capacity = sumOf(disks, disk => disk.capacityBytes);
   const used = sumOf(disks, disk => disk.usedBytes);
-  const hosts = [...new Set(disks.map(disk => disk.host))].map(host =>
-    disks.filter(disk => disk.host === host),
-  );
-  const wanted = useLive(({ pool }) => pool?.replicasDefault ?? 1);
-  const replicas = Math.max(1, Math.min(wanted, hosts.length));
-  const usable = (space: (disk: Disk) => bigint) =>
-    bytes(
-      usableBytes(
-        hosts.map(own => Math.max(0, sumOf(own, space))),
-        replicas,
-      ),
-    );
+  const pool = useLive(snapshot => snapshot.pool);
   const replicated = sumOf(volumes, volume => Number(volume.sizeBytes) * volume.replicasWanted);
   return (
     <Totals
@@ -117,8 +96,8 @@ function Capacity({ disks, volumes }: { disks: readonly Disk[]; volumes: readonl
         ["Free", bytes(Math.max(0, capacity - used)), "before replication"],
         [
           "Usable capacity",
-          usable(disk => disk.capacityBytes),
-          `${usable(disk => disk.capacityBytes - disk.usedBytes)} free, with ${count(replicas, "replica")}`,
+          bytes(pool?.usableBytes ?? 0n),
+          `${bytes(pool?.usableFreeBytes ?? 0n)} free, after replication and reserves`,
         ],
         [
           "Provisioned",

@@ -1,9 +1,10 @@
 import { useState } from "react";
 import { Link } from "react-router";
-import { ActionButton, Button, FaultText } from "../actions/ActionButton.tsx";
+import { ActionButton, Button } from "../actions/ActionButton.tsx";
 import { andThen } from "../actions/action.ts";
 import { imageOf } from "../actions/container/source.ts";
 import { DialogButton } from "../actions/DialogButton.tsx";
+import { FaultText } from "../actions/FaultText.tsx";
 import { isFetched, remove, update, updateNever, updateWeekly } from "../actions/template/template.ts";
 import { client } from "../api/client.ts";
 import { type Template, TemplateService } from "../api/gen/pool/v1/template_pb.ts";

@@ -7,7 +7,7 @@ import { fromVm } from "../actions/template/template.ts";
 import { disabledReason } from "../actions/vm/export.ts";
 import { actionsFor, clone, resumeAt, startAt } from "../actions/vm/vm.ts";
 import type { Vm as VmRow } from "../api/model.ts";
-import { acceptsVms, containerState, vmSentence, vmTone } from "../display.ts";
+import { acceptsVms, canMigrate, containerState, vmSentence, vmTone } from "../display.ts";
 import { useIsReady, useLive, useTitle, useVm } from "../live/index.ts";
 import { Loading } from "../ui/Notice.tsx";
 import { Glyph } from "../ui/State.tsx";
@@ -115,7 +115,7 @@ function Head({ vm }: { vm: VmRow }) {
       </div>
       <div className="acts">
         <EditMetadata kind="vm" object={vm} />
-        {vm.state === "running" && (
+        {canMigrate(vm) && (
           <Button
             name="Migrate"
             call="MigrationService/Start"

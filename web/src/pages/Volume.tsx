@@ -1,6 +1,7 @@
 import { useEffect, useState } from "react";
 import { Link, useParams } from "react-router";
-import { ActionButton, FaultText } from "../actions/ActionButton.tsx";
+import { ActionButton } from "../actions/ActionButton.tsx";
+import { FaultText } from "../actions/FaultText.tsx";
 import { PromptButton } from "../actions/PromptButton.tsx";
 import { createVm, inUse, remove, resize, scrub } from "../actions/volume/volume.ts";
 import { client } from "../api/client.ts";
@@ -9,7 +10,7 @@ import type { Replica, Volume as VolumeRow } from "../api/model.ts";
 import { useQuery } from "../api/useQuery.ts";
 import { hostPath, replicaState, replicaTone, volumeTone } from "../display.ts";
 import { useIsReady, useTitle, useVolume } from "../live/index.ts";
-import { bytes, count, duration, moment, percent, rate } from "../ui/format.ts";
+import { bytes, count, duration, exactBytes, exactRate, moment, percent, rate } from "../ui/format.ts";
 import { Loading } from "../ui/Notice.tsx";
 import { Bar, Glyph, State } from "../ui/State.tsx";
 import { Text } from "../ui/Text.tsx";
@@ -226,12 +227,12 @@ function Summary({ volume }: { volume: VolumeRow }) {
   const { scrub: running, lastScrub: last } = volume;
   const limits = [
     volume.operationsPerSMax > 0n && `${volume.operationsPerSMax} IOPS`,
-    volume.bytesPerSMax > 0n && rate(volume.bytesPerSMax),
+    volume.bytesPerSMax > 0n && exactRate(volume.bytesPerSMax),
   ].filter(Boolean);
   return (
     <Facts
       facts={[
-        ["Size", bytes(volume.sizeBytes)],
+        ["Size", exactBytes(volume.sizeBytes)],
         ["Used", volume.usedBytes !== undefined && `${bytes(volume.usedBytes)} per replica`],
         ["I/O", volume.owner && <Traffic key="traffic" volume={volume.name} />],
         ["In use by", userOf(volume) ? <User key="user" volume={volume} /> : "none"],

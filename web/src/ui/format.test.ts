@@ -1,6 +1,16 @@
 import { expect, test } from "vitest";
 import { base32 } from "./base32.ts";
-import { bytes, count, duration, list, parseBytes, parseRate, parseSpan, span } from "./format.ts";
+import {
+  bytes,
+  count,
+  duration,
+  exactBytes,
+  list,
+  parseBytes,
+  parseRate,
+  parseSpan,
+  span,
+} from "./format.ts";
 import { plain } from "./plain.ts";
 import { quoted } from "./shell.ts";
 
@@ -93,3 +103,10 @@ test("secrets are encoded as apps read them", () => {
     "MZXW6YTBOI",
   ]);
 });
+
+test.each(["10.5 GiB", "10.4 GiB", "1025 MiB", "64 MiB", "1.5 TiB", "11 GiB"])(
+  "the setting %s is shown as entered",
+  text => {
+    expect(exactBytes(parseBytes(text) ?? 0n)).toBe(text);
+  },
+);

@@ -20,6 +20,18 @@ export function bytes(value: number | bigint): string {
 
 export const rate = (value: number | bigint): string => `${bytes(value)}/s`;
 
+/** Formats a size that is a setting, such as `10.4 GiB`, so that entering the text again gives the same size. */
+export function exactBytes(value: bigint): string {
+  const size = Number(value);
+  for (const unit of [4, 3, 2]) {
+    const text = `${Number((size / 1024 ** unit).toFixed(2))} ${UNITS[unit]}`;
+    if (size >= 1024 ** unit && parseBytes(text) === value) return text;
+  }
+  return `${size / 1024} KiB`;
+}
+
+export const exactRate = (value: bigint): string => `${exactBytes(value)}/s`;
+
 function trimmed(value: number, digits: number): string {
   return value.toFixed(digits).replace(/\.0$/, "");
 }

@@ -26,7 +26,9 @@ import {
   meta,
   now,
   other,
+  poolctl,
   press,
+  tried,
   until,
   vm,
   vmIn,
@@ -81,8 +83,21 @@ export function backups(): void {
       scope: "some",
       selector: "env in (prod,test)",
     };
-    await counted(Plan.set)("nightly", Plan.parse(draft, spec), meta());
+    const edited = Plan.parse(draft, spec);
+    await counted(Plan.set)("nightly", edited, Plan.changedFields(spec, edited), meta());
     expect(Plan.draftOf("nightly", Plan.specOf(await until(plan)))).toEqual(draft);
+
+    // Another user changes the plan while a form is open in which only the time is edited.
+    poolctl("backup", "plan", "set", "nightly", "--keep", "daily=90,monthly=36");
+    poolctl("backup", "plan", "pause", "nightly");
+    const later = Plan.parse({ ...draft, at: "03:30" }, spec);
+    await Plan.set("nightly", later, Plan.changedFields(edited, later), meta());
+    expect((await plan())?.spec).toMatchObject({
+      at: "03:30",
+      paused: true,
+      keep: { daily: 90, monthly: 36 },
+    });
+    expect((await tried(Target.remove, target)).refusals).toEqual(["USED_BY_BACKUP_PLAN"]);
     await press(Plan.remove, plan);
     await Plan.add("snapshots", Plan.defaultSpec(""), meta());
     await press(Plan.remove, plan);
@@ -93,6 +108,7 @@ export function backups(): void {
 
   test("a target that another pool has taken is taken back, and removed", async () => {
     await idle();
+    expect((await target())?.hasPoolBackup).toBe(Boolean(await repository("pool")));
     const file = join(FOLDER, "target.json");
     const manifest = JSON.parse(readFileSync(file, "utf8"));
     writeFileSync(file, JSON.stringify({ ...manifest, owner: { id: "0".repeat(32), name: "other" } }));

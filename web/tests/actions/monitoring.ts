@@ -29,6 +29,9 @@ export function monitoring(): void {
     await counted(Silence.create)({ ...match, time: "2h" }, meta());
     expect(await silence()).toMatchObject(match);
     await press(Silence.remove, silence);
+    await Silence.create({ ...match, object: "vm blgo", time: "2h" }, meta());
+    expect((await silence())?.warning).toContain("blgo");
+    await press(Silence.remove, silence);
     expect(await silence()).toBeUndefined();
   });
 
@@ -42,7 +45,9 @@ export function monitoring(): void {
       { ...Channel.draftOf(), name: "ops", type: "json", url: `${url}/hook`, token: "secret" },
       meta(),
     );
-    await counted(Channel.change)({ ...Channel.draftOf(await channel()), severity: "critical" }, meta());
+    await counted(Channel.change)("ops", { severity: "critical" }, meta());
+    // A second user's form, which was opened earlier, does not undo that.
+    await Channel.change("ops", { token: "secret" }, meta());
     expect((await channel())?.spec?.severity).toBe("critical");
     await press(Channel.sendTest, channel);
     expect(received).toContain("/hook Bearer secret");

@@ -46,6 +46,7 @@ import {
   vmIn,
   volume,
 } from "../operator.ts";
+import { consequences } from "./consequences.ts";
 import { daily } from "./daily.ts";
 import { ignore, NO_SIGNAL, savedBy } from "./files.ts";
 import { template } from "./storage.ts";
@@ -108,15 +109,16 @@ export function vms(): void {
 
     const ruleSet = () => client(FirewallService).show({ ref: "ssh" });
     await counted(Firewall.create)({ ...Firewall.draftOf(), name: "ssh", inbound: "tcp/22" }, meta());
-    await counted(Firewall.set)("ssh", { outbound: "udp/53" }, meta());
-    await counted(Firewall.attach)("legacy", "ssh", meta());
+    await counted(Firewall.set)(await ruleSet(), { outbound: "udp/53" }, meta());
+    await counted(Firewall.attach)("legacy", "", "ssh", meta());
     expect(await ruleSet()).toMatchObject({ inbound: ["tcp/22"], outbound: ["udp/53"], vms: ["legacy"] });
-    await Firewall.attach("legacy", "", meta());
+    await Firewall.attach("legacy", "ssh", "", meta());
     await press(Firewall.remove, ruleSet);
     await press(Vm.remove, vm("legacy"));
   });
 
   daily();
+  consequences();
 
   test("a VM is created from a template, changed, started, paused and rebooted", async () => {
     const wish = {

@@ -25,8 +25,19 @@ export const draftOf = (spec?: OidcSpec) => ({
 
 type Draft = ReturnType<typeof draftOf>;
 
-export async function set(draft: Draft, groups: readonly GroupMapping[], meta: Meta): Promise<ActionResult> {
-  const mappings = groups.map(each => ({ group: each.group, role: each.role, selector: limitOf(each) }));
+/** The call replaces all settings, so the changes are applied to the newest ones. Absent `groups` are unchanged. */
+export async function set(
+  changes: Partial<Draft>,
+  groups: readonly GroupMapping[] | undefined,
+  meta: Meta,
+): Promise<ActionResult> {
+  const { spec } = await client(OidcService).show({});
+  const draft = { ...draftOf(spec), ...changes };
+  const mappings = (groups ?? spec?.mappings ?? []).map(each => ({
+    group: each.group,
+    role: each.role,
+    selector: limitOf(each),
+  }));
   await client(OidcService).set({
     meta,
     spec: { ...draft, issuer: draft.issuer.trim(), scopes: words(draft.scopes), mappings },

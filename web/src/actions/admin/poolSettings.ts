@@ -1,7 +1,7 @@
 import { client } from "../../api/client.ts";
 import { POOL_RULES } from "../../api/gen/limits.ts";
 import { type Pool, PoolService } from "../../api/gen/pool/v1/pool_pb.ts";
-import { parseRate, parseSpan, rate, span } from "../../ui/format.ts";
+import { exactRate, parseRate, parseSpan, span } from "../../ui/format.ts";
 import type { ActionResult, Meta } from "../action.ts";
 import { enterWhole, isWhole } from "../range.ts";
 import { mib } from "../vm/settings.ts";
@@ -46,8 +46,8 @@ export const draftOf = (pool: Pool): Draft => ({
   overcommit: String(pool.cpuOvercommit),
   cpuProfile: pool.cpuProfile,
   scrubInterval: timeText(pool.scrubIntervalMs),
-  scrubRate: rate(pool.scrubBytesPerS),
-  resyncRate: pool.resyncBytesPerS ? rate(pool.resyncBytesPerS) : UNLIMITED,
+  scrubRate: exactRate(pool.scrubBytesPerS),
+  resyncRate: pool.resyncBytesPerS ? exactRate(pool.resyncBytesPerS) : UNLIMITED,
   diskBalance: pool.diskBalance ? "on" : "off",
   unclaimedKeep: timeText(pool.unclaimedKeepMs),
   nbdListen: pool.nbdListen,

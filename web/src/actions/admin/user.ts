@@ -1,10 +1,13 @@
 import { Code, ConnectError } from "@connectrpc/connect";
+import { callOf } from "../../api/call.ts";
 import { client } from "../../api/client.ts";
 import { type User, UserService } from "../../api/gen/pool/v1/pool_pb.ts";
 import type { AccessToken } from "../../api/model.ts";
 import { parseSpan, span } from "../../ui/format.ts";
 import { option } from "../../ui/shell.ts";
 import type { Action, ActionResult, Meta } from "../action.ts";
+import { calling } from "../action.ts";
+import { changesOf } from "../useDraft.ts";
 import { saveCertificate } from "./configuration.ts";
 
 /** Name of the file that holds a user's key and certificate. */
@@ -41,7 +44,14 @@ export const commandOf = (user: NewUser): string[] => [
   ...(user.hasKey ? ["--out", fileOf(user.name)] : []),
 ];
 
-export async function setRole({ name }: User, rights: Rights, meta: Meta): Promise<ActionResult> {
+/** Changes the role or the selector. The call sets both, so the other keeps its newest value. */
+export async function setRole(before: User, { role, selector }: Rights, meta: Meta): Promise<ActionResult> {
+  const { name } = before;
+  const current = (await client(UserService).list({})).users.find(user => user.name === name) ?? before;
+  const rights = {
+    ...current,
+    ...changesOf<Rights>({ role: before.role, selector: before.selector }, { role, selector }),
+  };
   await client(UserService).setRole({ meta, name, role: rights.role, selector: limitOf(rights) });
   return {};
 }
@@ -115,10 +125,7 @@ export const remove: Action<User> = {
     ],
     typed: user.name,
   }),
-  run: async (user, meta) => {
-    await client(UserService).delete({ meta, name: user.name });
-    return {};
-  },
+  ...calling(user => callOf(UserService.method.delete, { name: user.name })),
   command: user => ["user", "delete", user.name],
 };
 
@@ -132,10 +139,7 @@ const revokeAlone: Action<AccessToken> = {
     title: `Revoke token-${token.id}?`,
     effects: [`Programs that use this token can no longer act as ${token.user}.`],
   }),
-  run: async (token, meta) => {
-    await client(UserService).revokeToken({ meta, id: token.id });
-    return {};
-  },
+  ...calling(token => callOf(UserService.method.revokeToken, { id: token.id })),
   command: token => ["user", "token", "revoke", `token-${token.id}`],
 };
 
@@ -148,16 +152,18 @@ export const revokeWithGrants: Action<AccessToken> = {
       "Role changes that raised privileges are reverted. Keys and passwords that were set with the token stop working.",
     ],
   }),
-  run: async (token, meta) => {
-    const { remaining } = await client(UserService).revokeToken({ meta, id: token.id, cascade: true });
-    const left = remaining.map(grant => `${grant.object} (${grant.remedy})`).join("; ");
-    if (left)
-      throw new ConnectError(
-        `the token is revoked, but this is still valid: ${left}`,
-        Code.FailedPrecondition,
-      );
-    return {};
-  },
+  ...calling(
+    token => callOf(UserService.method.revokeToken, { id: token.id, cascade: true }),
+    ({ remaining }) => {
+      const left = remaining.map(grant => `${grant.object} (${grant.remedy})`).join("; ");
+      if (left)
+        throw new ConnectError(
+          `the token is revoked, but this is still valid: ${left}`,
+          Code.FailedPrecondition,
+        );
+      return {};
+    },
+  ),
   command: token => [...revokeAlone.command(token), "--cascade"],
 };
 

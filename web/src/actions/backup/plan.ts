@@ -1,4 +1,5 @@
-import { create } from "@bufbuild/protobuf";
+import { create, equals } from "@bufbuild/protobuf";
+import { callOf } from "../../api/call.ts";
 import { client } from "../../api/client.ts";
 import {
   type BackupPlan,
@@ -10,6 +11,7 @@ import { selectorError } from "../../labels/selector.ts";
 import { parseSpan, span, words } from "../../ui/format.ts";
 import { option } from "../../ui/shell.ts";
 import type { Action, ActionResult, Meta } from "../action.ts";
+import { calling, send } from "../action.ts";
 import { isWhole } from "../range.ts";
 import { started } from "./repository.ts";
 
@@ -97,10 +99,25 @@ export async function add(name: string, spec: BackupPlanSpec, meta: Meta): Promi
   return {};
 }
 
-export async function set(name: string, spec: BackupPlanSpec, meta: Meta): Promise<ActionResult> {
-  await client(BackupPlanService).set({ meta, name, spec });
-  return {};
+/** Returns the names of the fields that differ, as `BackupPlanRequest.fields` has them. */
+export function changedFields(before: BackupPlanSpec, after: BackupPlanSpec): string[] {
+  const only = (spec: BackupPlanSpec, key: string) =>
+    create(BackupPlanSpecSchema, { [key]: spec[key as keyof BackupPlanSpec] });
+  return BackupPlanSpecSchema.fields
+    .filter(({ localName }) => !equals(BackupPlanSpecSchema, only(before, localName), only(after, localName)))
+    .map(field => field.name);
 }
+
+/** `spec` is complete, because a host of the previous release ignores `fields`. */
+export const setCall = (name: string, spec: BackupPlanSpec, fields: string[]) =>
+  callOf(BackupPlanService.method.set, { name, spec, fields });
+
+export const set = (
+  name: string,
+  spec: BackupPlanSpec,
+  fields: string[],
+  meta: Meta,
+): Promise<ActionResult> => send(setCall(name, spec, fields), meta);
 
 /** The periods for which a plan keeps backups, with their counts. */
 export const retentionOf = ({ keep }: BackupPlanSpec): [Period, number][] =>
@@ -111,38 +128,42 @@ const listFlags = (flag: string, values: string[], before: string[] = [], none =
   values.length + before.length > 0 ? [flag, values.join() || none] : [];
 
 /** Returns the command that creates a plan, or that changes it if its settings `before` are given. */
-export const commandOf = (name: string, spec: BackupPlanSpec, before?: BackupPlanSpec): string[] => [
-  ...["backup", "plan", before ? "set" : "create", name],
-  ...(spec.target ? ["--target", spec.target] : ["--snapshots"]),
-  ...(spec.all
-    ? [spec.everything ? "--everything" : "--all"]
-    : [
-        ...(before?.all ? ["--no-all"] : []),
-        ...listFlags("--vm", spec.vms, before?.vms),
-        ...listFlags("--group", spec.groups, before?.groups),
-      ]),
-  ...(before?.selector && !spec.selector ? ["--no-selector"] : option("-l", spec.selector)),
-  ...listFlags("--volume", spec.volumes, before?.volumes),
-  ...listFlags("--except", spec.except, before?.except),
-  ...(spec.at
-    ? ["--at", spec.at, ...listFlags("--days", spec.days, before?.days, "all")]
-    : ["--every", span(spec.everyMs)]),
-  ...option("--timezone", spec.timezone),
-  ...option(
-    "--keep",
-    retentionOf(spec)
-      .map(rule => rule.join("="))
-      .join() || "all",
-  ),
-  ...option("--test", spec.test),
-];
+export function commandOf(name: string, spec: BackupPlanSpec, before?: BackupPlanSpec): string[] {
+  const changed = before && changedFields(before, spec);
+  const about = (fields: string[], flags: string[]) =>
+    !changed || fields.some(field => changed.includes(field)) ? flags : [];
+  const keep = retentionOf(spec).map(rule => rule.join("="));
+  return [
+    ...["backup", "plan", before ? "set" : "create", name],
+    ...about(["target"], spec.target ? ["--target", spec.target] : ["--snapshots"]),
+    ...(spec.all
+      ? about(["all", "everything"], [spec.everything ? "--everything" : "--all"])
+      : [
+          ...(before?.all ? ["--no-all"] : []),
+          ...about(["vms"], listFlags("--vm", spec.vms, before?.vms)),
+          ...about(["groups"], listFlags("--group", spec.groups, before?.groups)),
+        ]),
+    ...about(["selector"], before && !spec.selector ? ["--no-selector"] : option("-l", spec.selector)),
+    ...about(["volumes"], listFlags("--volume", spec.volumes, before?.volumes)),
+    ...about(["except"], listFlags("--except", spec.except, before?.except)),
+    ...(spec.at
+      ? [
+          ...about(["at"], ["--at", spec.at]),
+          ...about(["days"], listFlags("--days", spec.days, before?.days, "all")),
+        ]
+      : about(["every_ms"], ["--every", span(spec.everyMs)])),
+    ...about(["timezone"], option("--timezone", spec.timezone)),
+    ...about(["keep"], ["--keep", keep.join() || "all"]),
+    ...about(["test"], option("--test", spec.test)),
+  ];
+}
 
 const pausing = (name: string, paused: boolean): Action<BackupPlan> => ({
   name,
   call: "BackupPlanService/Set",
   role: "admin",
   disabledReason: () => "",
-  run: (plan, meta) => set(plan.name, { ...specOf(plan), paused }, meta),
+  run: (plan, meta) => set(plan.name, { ...specOf(plan), paused }, ["paused"], meta),
   command: plan => ["backup", "plan", name.toLowerCase(), plan.name],
 });
 export const pause = pausing("Pause", true);
@@ -167,9 +188,6 @@ export const remove: Action<BackupPlan> = {
     title: `Delete plan ${name}?`,
     effects: ["Its backups and snapshots are kept until you delete them."],
   }),
-  run: async ({ name }, meta) => {
-    await client(BackupPlanService).delete({ meta, plan: name });
-    return {};
-  },
+  ...calling(({ name }) => callOf(BackupPlanService.method.delete, { plan: name })),
   command: ({ name }) => ["backup", "plan", "delete", name],
 };

@@ -1,4 +1,4 @@
-import { client } from "../../api/client.ts";
+import { callOf } from "../../api/call.ts";
 import { NAME_BYTES_MAX } from "../../api/gen/limits.ts";
 import { type Backup, BackupService } from "../../api/gen/pool/v1/backup_pb.ts";
 import type { Meta } from "../action.ts";
@@ -27,13 +27,15 @@ export function freeName(original: string, taken: ReadonlyMap<string, unknown>):
 const changed = (networks: RestoreOptions["networks"]) =>
   Object.entries(networks).filter(([from, to]) => from !== to);
 
-export const restore = (backup: Backup, options: RestoreOptions, meta: Meta) =>
-  client(BackupService).restore({
-    meta,
+export const restoreCall = (backup: Backup, options: RestoreOptions) =>
+  callOf(BackupService.method.restore, {
     ...refOf(backup),
     ...options,
     networks: Object.fromEntries(changed(options.networks)),
   });
+
+export const restore = (backup: Backup, options: RestoreOptions, meta: Meta) =>
+  restoreCall(backup, options).send(meta);
 
 export const commandOf = (backup: Backup, { name, disk, replace, networks }: RestoreOptions): string[] => [
   ...backupCommand("restore", backup),

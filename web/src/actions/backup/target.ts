@@ -1,8 +1,10 @@
+import { callOf } from "../../api/call.ts";
 import { client } from "../../api/client.ts";
 import { type BackupTarget, BackupTargetService } from "../../api/gen/pool/v1/backup_pb.ts";
 import { randomHex } from "../../api/request.ts";
-import { parseRate, rate } from "../../ui/format.ts";
+import { exactRate, parseRate } from "../../ui/format.ts";
 import type { Action, ActionResult, Meta } from "../action.ts";
+import { calling } from "../action.ts";
 import { mib } from "../vm/settings.ts";
 
 const KEY_BYTES = 32;
@@ -26,7 +28,7 @@ export type Draft = typeof EMPTY;
 
 export const draftOf = ({ bytesPerSMax }: BackupTarget): Draft => ({
   ...EMPTY,
-  bandwidth: bytesPerSMax > 0n ? rate(bytesPerSMax) : "",
+  bandwidth: bytesPerSMax > 0n ? exactRate(bytesPerSMax) : "",
 });
 
 export const generateKey = (): string => randomHex(KEY_BYTES);
@@ -143,9 +145,6 @@ export const remove: Action<BackupTarget> = {
     ],
     typed: name,
   }),
-  run: async ({ name }, meta) => {
-    await client(BackupTargetService).remove({ meta, target: name });
-    return {};
-  },
+  ...calling(({ name }) => callOf(BackupTargetService.method.remove, { target: name })),
   command: ({ name }) => ["backup", "target", "remove", name],
 };

@@ -13,7 +13,7 @@ import { type Action, type ActionResult, type Meta, step } from "../action.ts";
 import { metadataOf } from "../metadata/metadata.ts";
 import { forwardOfPublished } from "../network/forward.ts";
 import { basicFlagsOf, type NewVm, specOf as vmSpecOf } from "../vm/create.ts";
-import { type Draft, draftOf, flagsOf, specOf } from "./settings.ts";
+import { type Draft, draftOf, flagsOf, rebased, specOf } from "./settings.ts";
 import { imageOf, obtain, pullFlagsOf, type Source, type Transfer, wordOf } from "./source.ts";
 
 export interface NewContainer {
@@ -79,7 +79,10 @@ export async function update(
   if (isSame && flagsOf(draft, draftOf(before)).length === 0)
     throw new ConnectError(`container ${vm} already has this image`, Code.AlreadyExists);
   transfer.tell("updating", 0, 0);
-  const request = { meta, vm, template: isSame ? "" : ref, container: specOf(draft, before) };
+  // The call replaces all settings, and another user may have changed some since the form was opened.
+  const current = (await client(VmService).show({ ref: vm })).spec?.container ?? before;
+  const container = specOf(rebased(draft, before, current), current);
+  const request = { meta, vm, template: isSame ? "" : ref, container };
   await completed(await client(ContainerService).update(request));
   return {};
 }

@@ -1,8 +1,10 @@
+import { callOf } from "../../api/call.ts";
 import { client } from "../../api/client.ts";
 import { RegistryService } from "../../api/gen/pool/v1/container_image_pb.ts";
 import { lines } from "../../ui/format.ts";
 import { option } from "../../ui/shell.ts";
 import type { Action, ActionResult, Meta } from "../action.ts";
+import { calling } from "../action.ts";
 
 export const EMPTY = { host: "", user: "", password: "", plainHttp: false, caPem: "", sharedWith: "" };
 
@@ -43,9 +45,6 @@ export const remove: Action<{ host: string }> = {
     title: `Delete registry ${host}?`,
     effects: ["The pool forgets its credentials. Pulled images and their containers are not affected."],
   }),
-  run: async ({ host }, meta) => {
-    await client(RegistryService).delete({ meta, host });
-    return {};
-  },
+  ...calling(({ host }) => callOf(RegistryService.method.delete, { host })),
   command: ({ host }) => ["registry", "delete", host],
 };

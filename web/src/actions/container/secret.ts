@@ -1,7 +1,8 @@
+import { callOf } from "../../api/call.ts";
 import { client } from "../../api/client.ts";
 import { type Secret, SecretService } from "../../api/gen/pool/v1/container_pb.ts";
-import { list } from "../../ui/format.ts";
 import type { Action, ActionResult, Meta } from "../action.ts";
+import { calling } from "../action.ts";
 
 export interface NewSecret {
   name: string;
@@ -23,16 +24,13 @@ export const commandOf = ({ name, content, replace }: NewSecret): string[] => [
   ...(replace ? ["--replace"] : []),
 ];
 
-export const remove: Action<Pick<Secret, "name" | "vms">> = {
+export const remove: Action<Pick<Secret, "name">> = {
   name: "Delete",
   call: "SecretService/Delete",
   role: "operator",
   isDestructive: true,
-  disabledReason: ({ vms }) => (vms.length > 0 ? `The secret is used by ${list(vms)}` : ""),
+  disabledReason: () => "",
   confirm: ({ name }) => ({ title: `Delete secret ${name}?`, effects: ["Its content can't be recovered."] }),
-  run: async ({ name }, meta) => {
-    await client(SecretService).delete({ meta, name });
-    return {};
-  },
+  ...calling(({ name }) => callOf(SecretService.method.delete, { name })),
   command: ({ name }) => ["secret", "delete", name],
 };

@@ -2,7 +2,7 @@ import { create } from "@bufbuild/protobuf";
 import { expect, test } from "vitest";
 import { ContainerSpecSchema } from "../../api/gen/pool/v1/container_spec_pb.ts";
 import { quoted, unquoted } from "../../ui/shell.ts";
-import { draftOf, fieldErrorsOf, flagsOf, specOf } from "./settings.ts";
+import { draftOf, fieldErrorsOf, flagsOf, rebased, specOf } from "./settings.ts";
 
 const SPEC = create(ContainerSpecSchema, {
   process: {
@@ -44,4 +44,11 @@ test("open quotes, bad variables and host folders are rejected", () => {
   const mounts = [{ volume: "/srv", path: "/srv", readOnly: false, size: "" }];
   const errors = fieldErrorsOf({ ...draftOf(), command: "echo 'a", env: "export A=1", mounts });
   expect(Object.keys(errors)).toEqual(["command", "env", "mounts"]);
+});
+
+test("an update keeps what another user has changed since the form was opened", () => {
+  const before = specOf({ ...draftOf(), env: "A=1\nB=2" });
+  const current = specOf({ ...draftOf(), env: "A=1\nC=3", user: "www" });
+  const draft = { ...draftOf(before), env: "A=9\nB=2", workdir: "/srv" };
+  expect(rebased(draft, before, current)).toMatchObject({ env: "A=9\nC=3", user: "www", workdir: "/srv" });
 });

@@ -1,8 +1,8 @@
 import { create } from "@bufbuild/protobuf";
 import { type ContainerSpec, ContainerSpecSchema } from "../../api/gen/pool/v1/container_spec_pb.ts";
-import { bytes, parseBytes, words } from "../../ui/format.ts";
+import { exactBytes, parseBytes, words } from "../../ui/format.ts";
 import { option, quoted, unquoted } from "../../ui/shell.ts";
-import { changesOf } from "../useDraft.ts";
+import { changesOf, mergeList } from "../useDraft.ts";
 
 export interface Mount {
   volume: string;
@@ -32,7 +32,7 @@ export function draftOf({ process, ...spec }: ContainerSpec = NONE) {
     workdir: process?.workdir ?? "",
     health: check.slice(0, -1).join() === SHELL.join() ? (check[2] ?? "") : quoted(check),
     restart: spec.restart || "always",
-    reservation: spec.memoryReservationBytes ? bytes(spec.memoryReservationBytes) : "",
+    reservation: spec.memoryReservationBytes ? exactBytes(spec.memoryReservationBytes) : "",
     secrets: spec.secrets.join(" "),
     mounts: spec.mounts.map(({ volume, path, readOnly }): Mount => ({ volume, path, readOnly, size: "" })),
   };
@@ -95,6 +95,19 @@ export function specOf(draft: Draft, before: ContainerSpec = NONE): ContainerSpe
     memoryReservationBytes:
       reservation === undefined ? before.memoryReservationBytes : parseBytes(reservation),
   });
+}
+
+/** Applies the user's edits of the settings `before` to the `current` ones. */
+export function rebased(draft: Draft, before: ContainerSpec, current: ContainerSpec): Draft {
+  const old = draftOf(before);
+  const newest = draftOf(current);
+  const mounts = (of: Draft) => of.mounts.map(mountWord).join();
+  return {
+    ...newest,
+    ...changesOf(old, draft),
+    env: mergeList(linesOf(old.env), linesOf(draft.env), linesOf(newest.env)).join("\n"),
+    mounts: mounts(draft) === mounts(old) ? newest.mounts : draft.mounts,
+  };
 }
 
 const sizeWord = (size: string): string => `${(parseBytes(size) ?? 0n) >> 20n}MiB`;

@@ -1,9 +1,11 @@
+import { callOf } from "../../api/call.ts";
 import { client } from "../../api/client.ts";
 import { DiskService } from "../../api/gen/pool/v1/pool_pb.ts";
 import type { Disk, Host } from "../../api/model.ts";
 import { isUp } from "../../display.ts";
 import { list } from "../../ui/format.ts";
 import type { Action, Prompt } from "../action.ts";
+import { begun, calling } from "../action.ts";
 
 /** The pool rejects an in-memory file system unless the user overrides the check. */
 const IN_MEMORY = {
@@ -52,19 +54,15 @@ const removing = (fewerCopies: boolean): Action<DiskTarget> => ({
   confirm: ({ disk }) => ({
     title: `Remove disk ${disk.name}?`,
     effects: [
-      disk.replicas === 0
-        ? "The disk has no replicas."
-        : disk.problem
-          ? "The disk's replicas are rebuilt on other disks from the remaining replicas."
-          : "The disk's replicas are moved to other disks while VMs keep running.",
+      disk.problem
+        ? "Replicas on the disk are rebuilt on other disks from the remaining replicas."
+        : "Replicas on the disk are moved to other disks while VMs keep running.",
       isFirst(disk)
         ? `The disk stays listed because it holds the data directory of ${disk.host}. It gets no replicas until you choose “Use disk”.`
         : "You can then detach the disk from the host.",
     ],
   }),
-  run: async ({ disk }, meta) => ({
-    task: (await client(DiskService).remove({ meta, disk: disk.name, fewerCopies })).id,
-  }),
+  ...calling(({ disk }) => callOf(DiskService.method.remove, { disk: disk.name, fewerCopies }), begun),
   command: ({ disk }) => ["disk", "remove", disk.name, ...(fewerCopies ? ["--fewer-copies"] : [])],
 });
 

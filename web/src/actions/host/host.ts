@@ -1,8 +1,10 @@
+import { callOf } from "../../api/call.ts";
 import { client } from "../../api/client.ts";
 import { HostService } from "../../api/gen/pool/v1/pool_pb.ts";
 import type { Host, JoinToken } from "../../api/model.ts";
 import { isOffForMaintenance, isUp } from "../../display.ts";
 import type { Action, Meta } from "../action.ts";
+import { begun, calling } from "../action.ts";
 
 const whyDown = (host: Host): string => (isUp(host) ? "" : `${host.name} is not up`);
 
@@ -83,10 +85,7 @@ export const confirmDead: Action<Host> = {
     ],
     typed: host.name,
   }),
-  run: async (host, meta) => {
-    await client(HostService).confirmDead({ meta, host: host.name });
-    return {};
-  },
+  ...calling(host => callOf(HostService.method.confirmDead, { host: host.name })),
   command: host => ["host", "confirm-dead", host.name],
 };
 
@@ -101,13 +100,11 @@ const retiring = (fewerCopies: boolean): Action<Host> => ({
     title: `Remove ${host.name} from the pool?`,
     effects: [
       "The host's VMs are live-migrated, and its replicas are copied to other hosts.",
-      "Volumes keep their redundancy during the removal. The host leaves the pool when it is empty.",
+      "The host leaves the pool when it is empty.",
     ],
     typed: host.name,
   }),
-  run: async (host, meta) => ({
-    task: (await client(HostService).retire({ meta, host: host.name, fewerCopies })).id,
-  }),
+  ...calling(host => callOf(HostService.method.retire, { host: host.name, fewerCopies }), begun),
   command: host => ["host", "remove", host.name, ...(fewerCopies ? ["--fewer-copies"] : [])],
 });
 

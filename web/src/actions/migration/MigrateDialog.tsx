@@ -10,7 +10,7 @@ import { duration } from "../../ui/format.ts";
 import { Loading } from "../../ui/Notice.tsx";
 import { quoted } from "../../ui/shell.ts";
 import { Text } from "../../ui/Text.tsx";
-import { FaultText } from "../ActionButton.tsx";
+import { FaultText } from "../FaultText.tsx";
 import { useRun } from "../useRun.ts";
 import { migrate, POLICIES } from "./migration.ts";
 
@@ -100,7 +100,7 @@ export function MigrateDialog({ vm, target, onClose }: Properties) {
               />
             </details>
           )}
-          <FaultText fault={run.fault ?? plan.fault} />
+          <FaultText fault={run.fault ?? (explained.fault ? undefined : plan.fault)} />
           {chosen && (
             <details>
               <summary className="soft">Equivalent command</summary>

@@ -1,9 +1,11 @@
+import { callOf } from "../../api/call.ts";
 import { client } from "../../api/client.ts";
 import type { NotificationChannel } from "../../api/gen/pool/v1/notification_pb.ts";
 import { NotificationService } from "../../api/gen/pool/v1/notification_pb.ts";
 import { words } from "../../ui/format.ts";
 import { option } from "../../ui/shell.ts";
 import type { Action, ActionResult, Meta } from "../action.ts";
+import { calling } from "../action.ts";
 
 /** Labels of mail and of the webhook formats. */
 export const CHANNEL_TYPES: Readonly<Record<string, string>> = {
@@ -50,8 +52,15 @@ export async function create(draft: ChannelDraft, meta: Meta): Promise<ActionRes
   return {};
 }
 
-export async function change(draft: ChannelDraft, meta: Meta): Promise<ActionResult> {
-  await client(NotificationService).set({ meta, name: draft.name, spec: specOf(draft) });
+/** The call replaces all settings, so the changes are applied to the newest ones. */
+export async function change(
+  name: string,
+  changes: Partial<ChannelDraft>,
+  meta: Meta,
+): Promise<ActionResult> {
+  const { channels } = await client(NotificationService).list({});
+  const draft = { ...draftOf(channels.find(channel => channel.name === name)), ...changes };
+  await client(NotificationService).set({ meta, name, spec: specOf(draft) });
   return {};
 }
 
@@ -100,9 +109,6 @@ export const remove: Action<NotificationChannel> = {
     title: `Delete channel ${name}?`,
     effects: [`Alerts are no longer sent to ${destination}.`],
   }),
-  run: async ({ name }, meta) => {
-    await client(NotificationService).delete({ meta, name });
-    return {};
-  },
+  ...calling(({ name }) => callOf(NotificationService.method.delete, { name })),
   command: ({ name }) => ["notification", "delete", name],
 };

@@ -1,9 +1,13 @@
+import { callOf } from "../../api/call.ts";
 import { client } from "../../api/client.ts";
 import { type Firewall, FirewallService } from "../../api/gen/pool/v1/firewall_pb.ts";
 import { VmService } from "../../api/gen/pool/v1/pool_pb.ts";
+import { whyForeign } from "../../display.ts";
 import { selectorError } from "../../labels/selector.ts";
-import { lines, list, words } from "../../ui/format.ts";
+import { lines, words } from "../../ui/format.ts";
 import type { Action, ActionResult, Meta } from "../action.ts";
+import { calling, send } from "../action.ts";
+import { mergeList } from "../useDraft.ts";
 
 /** Returns the form values of a rule set, with one rule per line. */
 export const draftOf = (firewall?: Firewall) => ({
@@ -29,20 +33,23 @@ export async function create(draft: Draft, meta: Meta): Promise<ActionResult> {
   return {};
 }
 
-export async function set(
-  name: string,
-  { inbound, outbound, selector }: Partial<Draft>,
-  meta: Meta,
-): Promise<ActionResult> {
-  const rules = (text?: string) => (text === undefined ? undefined : { rules: lines(text) });
-  await client(FirewallService).set({
-    meta,
-    name,
-    inbound: rules(inbound),
-    outbound: rules(outbound),
-    selector,
+/** `before` is the rule set that the user has edited, and `current` its newest known state. */
+export function setCall(before: Firewall, changes: Partial<Draft>, current: Firewall) {
+  const rules = (key: "inbound" | "outbound") => {
+    const text = changes[key];
+    return text === undefined ? undefined : { rules: mergeList(before[key], lines(text), current[key]) };
+  };
+  return callOf(FirewallService.method.set, {
+    name: before.name,
+    inbound: rules("inbound"),
+    outbound: rules("outbound"),
+    selector: changes.selector,
   });
-  return {};
+}
+
+export async function set(before: Firewall, changes: Partial<Draft>, meta: Meta): Promise<ActionResult> {
+  const { firewalls } = await client(FirewallService).list({});
+  return send(setCall(before, changes, firewalls.find(each => each.name === before.name) ?? before), meta);
 }
 
 export function commandOf(verb: "create" | "set", name: string, changes: Partial<Draft>): string[] {
@@ -61,22 +68,21 @@ export const remove: Action<Firewall> = {
   call: "FirewallService/Delete",
   role: "operator",
   isDestructive: true,
-  disabledReason: ({ vms }) => (vms.length > 0 ? `In use by ${list(vms, 3)}` : ""),
+  disabledReason: whyForeign,
   confirm: ({ name }) => ({
     title: `Delete rule set ${name}?`,
-    effects: ["No VM has this rule set."],
+    effects: [],
     typed: name,
   }),
-  run: async ({ name }, meta) => {
-    await client(FirewallService).delete({ meta, name });
-    return {};
-  },
+  ...calling(({ name }) => callOf(FirewallService.method.delete, { name })),
   command: ({ name }) => ["firewall", "delete", name],
 };
 
-/** Replaces the rule sets that a VM has by name. */
-export async function attach(vm: string, names: string, meta: Meta): Promise<ActionResult> {
-  await client(VmService).set({ meta, vm, spec: { firewall: { names: words(names) } } });
+/** Changes the rule sets that a VM has by name, from those in `before` to those in `names`. */
+export async function attach(vm: string, before: string, names: string, meta: Meta): Promise<ActionResult> {
+  const current = (await client(VmService).show({ ref: vm })).spec?.firewall?.names ?? [];
+  const firewall = { names: mergeList(words(before), words(names), current) };
+  await client(VmService).set({ meta, vm, spec: { firewall } });
   return {};
 }
 

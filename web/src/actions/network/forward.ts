@@ -1,7 +1,9 @@
+import { callOf } from "../../api/call.ts";
 import { client } from "../../api/client.ts";
 import type { PortForward } from "../../api/gen/pool/v1/network_pb.ts";
 import { VmService } from "../../api/gen/pool/v1/pool_pb.ts";
 import type { Action, ActionResult, Meta } from "../action.ts";
+import { calling } from "../action.ts";
 
 export const hasForwards = (kind?: string): boolean => kind === "private" || kind === "nat";
 
@@ -59,10 +61,11 @@ export const remove: Action<{ network: string; forward: PortForward }> = {
     title: `Remove forward ${outsideOf(forward)}?`,
     effects: [`Clients can no longer reach ${forward.vm} through it.`],
   }),
-  run: async ({ forward }, meta) => {
-    const changeNics = [{ nic: forward.mac, removeForwards: [outsideOf(forward)] }];
-    await client(VmService).set({ meta, vm: forward.vm, changeNics });
-    return {};
-  },
+  ...calling(({ forward }) =>
+    callOf(VmService.method.set, {
+      vm: forward.vm,
+      changeNics: [{ nic: forward.mac, removeForwards: [outsideOf(forward)] }],
+    }),
+  ),
   command: ({ network, forward }) => ["net", "forward", "remove", network, outsideOf(forward)],
 };

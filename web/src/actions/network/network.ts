@@ -1,10 +1,12 @@
-import { client } from "../../api/client.ts";
+import { callOf } from "../../api/call.ts";
 import { NETWORK_RULES } from "../../api/gen/limits.ts";
 import { NetworkService } from "../../api/gen/pool/v1/network_pb.ts";
 import type { Network } from "../../api/model.ts";
-import { list, words } from "../../ui/format.ts";
+import { whyForeign } from "../../display.ts";
+import { words } from "../../ui/format.ts";
 import { option } from "../../ui/shell.ts";
 import type { Action, ActionResult, Meta } from "../action.ts";
+import { calling, send } from "../action.ts";
 import { enterWhole, isWhole } from "../range.ts";
 import {
   type PrivateDraft,
@@ -19,16 +21,13 @@ export const remove: Action<Network> = {
   call: "NetworkService/Delete",
   role: "operator",
   isDestructive: true,
-  disabledReason: network => (network.vms.length > 0 ? `In use by ${list(network.vms, 3)}` : ""),
+  disabledReason: whyForeign,
   confirm: network => ({
     title: `Delete network ${network.name}?`,
     effects: ["The hosts' own interfaces and bridges are not changed."],
     typed: network.name,
   }),
-  run: async (network, meta) => {
-    await client(NetworkService).delete({ meta, network: network.name });
-    return {};
-  },
+  ...calling(network => callOf(NetworkService.method.delete, { network: network.name })),
   command: network => ["net", "delete", network.name],
 };
 
@@ -63,11 +62,10 @@ const visible = (network: NewNetwork): NewNetwork => ({
   ...(network.kind === "private" && { gateway: "", dns: network.dns, ipv6: "" }),
 });
 
-export async function create(draft: NewNetwork, meta: Meta): Promise<ActionResult> {
+export function createCall(draft: NewNetwork) {
   const network = visible(draft);
   const { name, subnet, gateway, range, ipv6 } = network;
-  await client(NetworkService).create({
-    meta,
+  return callOf(NetworkService.method.create, {
     name,
     nat: isSet(network, "nat"),
     bridge: isSet(network, "bridge") ? network.bridge : "",
@@ -82,8 +80,9 @@ export async function create(draft: NewNetwork, meta: Meta): Promise<ActionResul
     ipv6,
     ...(isSet(network, "private") && privateRequestOf(network)),
   });
-  return {};
 }
+
+export const create = (draft: NewNetwork, meta: Meta): Promise<ActionResult> => send(createCall(draft), meta);
 
 export function commandOf(draft: NewNetwork): string[] {
   const network = visible(draft);
@@ -184,11 +183,10 @@ function privateDrafts(network: Network, changes: Partial<Draft>): [Draft, Draft
   return after.kind === "private" ? [after, before] : undefined;
 }
 
-export async function set(network: Network, changes: Partial<Draft>, meta: Meta): Promise<ActionResult> {
+export function setCall(network: Network, changes: Partial<Draft>) {
   const { dns, excluded, open, vlan, ...rest } = differences(network, changes);
   const drafts = privateDrafts(network, changes);
-  await client(NetworkService).set({
-    meta,
+  return callOf(NetworkService.method.set, {
     network: network.name,
     ...rest,
     ...(drafts && privateRequestOf(...drafts)),
@@ -197,8 +195,10 @@ export async function set(network: Network, changes: Partial<Draft>, meta: Meta)
     ...(open !== undefined && { open: { ranges: words(open) } }),
     ...(excluded !== undefined && { excluded: { ranges: words(excluded) } }),
   });
-  return {};
 }
+
+export const set = (network: Network, changes: Partial<Draft>, meta: Meta): Promise<ActionResult> =>
+  send(setCall(network, changes), meta);
 
 const OPTIONS: Record<keyof Common, string> = {
   name: "--name",

@@ -1,9 +1,10 @@
 import { create } from "@bufbuild/protobuf";
-import { client } from "../../api/client.ts";
+import { callOf } from "../../api/call.ts";
 import { type Nic, NicOptionsSchema } from "../../api/gen/pool/v1/network_pb.ts";
 import { VmService } from "../../api/gen/pool/v1/pool_pb.ts";
-import { parseRate, rate, words } from "../../ui/format.ts";
+import { exactRate, parseRate, words } from "../../ui/format.ts";
 import type { ActionResult, Meta } from "../action.ts";
+import { send } from "../action.ts";
 import { macErrorOf } from "../vm/create.ts";
 
 /** Returns the form values of a NIC, by the names of the options of `--nic`. */
@@ -15,7 +16,7 @@ export const draftOf = ({ network, mac, ip, options = create(NicOptionsSchema) }
   also: options.also.join(" "),
   alias: options.aliases.join(" "),
   forward: options.forwards.join(" "),
-  rate: options.rateBytesPerS ? rate(options.rateBytesPerS) : "",
+  rate: options.rateBytesPerS ? exactRate(options.rateBytesPerS) : "",
   vlans: options.vlans.join(" "),
   allow: options.allow.join(" "),
   guard: options.guardOff ? "off" : "on",
@@ -76,15 +77,11 @@ export function changeOf(
   };
 }
 
-export async function set(
-  vm: string,
-  nic: string,
-  changes: Partial<Draft>,
-  meta: Meta,
-): Promise<ActionResult> {
-  await client(VmService).set({ meta, vm, changeNics: [changeOf(nic, changes)] });
-  return {};
-}
+export const setCall = (vm: string, nic: string, changes: Partial<Draft>) =>
+  callOf(VmService.method.set, { vm, changeNics: [changeOf(nic, changes)] });
+
+export const set = (vm: string, nic: string, changes: Partial<Draft>, meta: Meta): Promise<ActionResult> =>
+  send(setCall(vm, nic, changes), meta);
 
 export function commandOf(vm: string, nic: string, changes: Partial<Draft>): string[] {
   const options = Object.entries(changes).map(([key, text]) => {

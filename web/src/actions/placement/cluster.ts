@@ -1,6 +1,8 @@
+import { callOf } from "../../api/call.ts";
 import { client } from "../../api/client.ts";
 import { type Cluster, ClusterService } from "../../api/gen/pool/v1/pool_pb.ts";
 import type { Action, ActionResult, Meta, Prompt } from "../action.ts";
+import { calling } from "../action.ts";
 
 export const CPU_PROFILES = [
   { value: "host-common", label: "host-common (features common to all hosts)" },
@@ -65,16 +67,12 @@ export const remove: Action<Cluster> = {
   call: "ClusterService/Delete",
   role: "admin",
   isDestructive: true,
-  disabledReason: ({ hosts, vms }) =>
-    hosts.length + vms.length === 0 ? "" : "Move its hosts and VMs to another cluster first",
+  disabledReason: () => "",
   confirm: cluster => ({
     title: `Delete cluster ${cluster.name}?`,
-    effects: ["The cluster has no hosts or VMs."],
+    effects: [],
     typed: cluster.name,
   }),
-  run: async (cluster, meta) => {
-    await client(ClusterService).delete({ meta, cluster: cluster.name });
-    return {};
-  },
+  ...calling(cluster => callOf(ClusterService.method.delete, { cluster: cluster.name })),
   command: cluster => ["cluster", "delete", cluster.name],
 };

@@ -1,3 +1,4 @@
+import { callOf } from "../../api/call.ts";
 import { client } from "../../api/client.ts";
 import { faultOf } from "../../api/errors.ts";
 import { GROUP_DELAY_S_DEFAULT, GROUP_RULES } from "../../api/gen/limits.ts";
@@ -5,6 +6,7 @@ import { type Group, GroupService, VmService } from "../../api/gen/pool/v1/pool_
 import type { Task } from "../../api/model.ts";
 import { list, words } from "../../ui/format.ts";
 import type { Action, ActionResult, Meta } from "../action.ts";
+import { calling } from "../action.ts";
 import { isWhole } from "../range.ts";
 import { changesOf } from "../useDraft.ts";
 
@@ -96,10 +98,7 @@ export const remove: Action<Group> = {
         : "The VMs stay on their hosts. The group's rule no longer applies to them.",
     ],
   }),
-  run: async (group, meta) => {
-    await client(GroupService).delete({ meta, group: group.name });
-    return {};
-  },
+  ...calling(group => callOf(GroupService.method.delete, { group: group.name })),
   command: group => ["group", "delete", group.name],
 };
 

@@ -1,6 +1,7 @@
-import { client } from "../../api/client.ts";
+import { callOf } from "../../api/call.ts";
 import { type Image, ImageService } from "../../api/gen/pool/v1/pool_pb.ts";
 import type { Action } from "../action.ts";
+import { calling } from "../action.ts";
 
 /** Deletes an ISO, firmware, kernel or initrd image. */
 export const remove: Action<Image> = {
@@ -11,12 +12,9 @@ export const remove: Action<Image> = {
   disabledReason: () => "",
   confirm: image => ({
     title: `Delete image ${image.name}?`,
-    effects: ["The image is deleted from all hosts. An image that a VM uses cannot be deleted."],
+    effects: ["The image is deleted from all hosts."],
     typed: image.name,
   }),
-  run: async (image, meta) => {
-    await client(ImageService).delete({ meta, image: image.name });
-    return {};
-  },
+  ...calling(image => callOf(ImageService.method.delete, { image: image.name })),
   command: image => ["image", "delete", image.name],
 };

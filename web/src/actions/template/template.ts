@@ -1,8 +1,10 @@
+import { callOf } from "../../api/call.ts";
 import { client } from "../../api/client.ts";
 import { type Template, TemplateService } from "../../api/gen/pool/v1/template_pb.ts";
 import type { Vm } from "../../api/model.ts";
-import { count } from "../../ui/format.ts";
+import { completed } from "../../api/task.ts";
 import type { Action, Prompt } from "../action.ts";
+import { calling } from "../action.ts";
 import { whyProtected } from "../metadata/metadata.ts";
 
 export const remove: Action<Template> = {
@@ -13,17 +15,10 @@ export const remove: Action<Template> = {
   disabledReason: whyProtected,
   confirm: template => ({
     title: `Delete template ${template.name}?`,
-    effects: [
-      template.vms.length > 0
-        ? `${count(template.vms.length, "VM")} created from this template ${template.vms.length === 1 ? "is" : "are"} not affected. Shared data is kept.`
-        : "No VM uses this template.",
-    ],
+    effects: ["VMs that were created from the template keep their data."],
     typed: template.name,
   }),
-  run: async (template, meta) => {
-    await client(TemplateService).delete({ meta, template: template.name });
-    return {};
-  },
+  ...calling(template => callOf(TemplateService.method.delete, { template: template.name })),
   command: template => ["template", "delete", template.name],
 };
 
@@ -62,6 +57,9 @@ const setUpdates = (name: string, when: string): Action<Template> => ({
 export const updateWeekly = setUpdates("Enable weekly updates", "weekly");
 export const updateNever = setUpdates("Disable weekly updates", "never");
 
+const creation = (vm: Vm, name: string) =>
+  callOf(TemplateService.method.create, { vm: vm.name, template: { name } });
+
 export const fromVm: Prompt<Vm> = {
   name: "Create template",
   call: "TemplateService/Create",
@@ -71,9 +69,10 @@ export const fromVm: Prompt<Vm> = {
   label: "Template name",
   effect: "New VMs get clones of this VM's disks. Remove secrets first, such as SSH host keys and passwords.",
   first: () => "",
+  calls: (vm, name) => [creation(vm, name)],
   run: async (vm, name, meta) => {
-    const task = await client(TemplateService).create({ meta, vm: vm.name, template: { name } });
-    return { task: task.id };
+    await completed(await creation(vm, name).send(meta));
+    return { path: "/templates" };
   },
   command: (vm, name) => ["template", "create", name, "--from-vm", vm.name],
 };

@@ -1,7 +1,7 @@
 import { client } from "../../api/client.ts";
 import { MigrationService } from "../../api/gen/pool/v1/pool_pb.ts";
 import type { Vm } from "../../api/model.ts";
-import { whyImporting } from "../../display.ts";
+import { canMigrate, whyImporting } from "../../display.ts";
 import type { BulkPrompt } from "../action.ts";
 import { backUp } from "../backup/repository.ts";
 import { migrate } from "../migration/migration.ts";
@@ -13,7 +13,7 @@ export const migrateAll: BulkPrompt<Vm> = {
   name: "Migrate",
   call: migrate.call,
   role: migrate.role,
-  disabledReason: vm => (vm.state === "running" ? "" : `${vm.name} is ${vm.state}`),
+  disabledReason: vm => (canMigrate(vm) ? "" : `${vm.name} is ${vm.state}`),
   label: "Target host",
   effect:
     "The migrations are queued while the VMs keep running. VMs that are already on the target stay there.",

@@ -1,12 +1,13 @@
 import type { MessageInitShape } from "@bufbuild/protobuf";
-import { client } from "../../api/client.ts";
+import { callOf } from "../../api/call.ts";
 import type { Nic } from "../../api/gen/pool/v1/network_pb.ts";
 import type { PcSpec } from "../../api/gen/pool/v1/pc_pb.ts";
 import { VmService, type VmSpecSchema } from "../../api/gen/pool/v1/pool_pb.ts";
 import type { Vm } from "../../api/model.ts";
-import { isOff, whyImporting } from "../../display.ts";
+import { whyImporting } from "../../display.ts";
 import { parseBytes } from "../../ui/format.ts";
-import type { Action, ActionResult, Meta, Prompt } from "../action.ts";
+import type { Action, Prompt } from "../action.ts";
+import { calling, callingWith } from "../action.ts";
 import { mib } from "./settings.ts";
 
 /** A change to a VM's disks and NICs. `spec` holds the devices to add. */
@@ -24,37 +25,10 @@ const common = {
   disabledReason: () => "",
 } as const;
 
-const set = async (vm: Vm, change: Change, meta: Meta): Promise<ActionResult> => {
-  await client(VmService).set({ ...change, meta, vm: vm.name });
-  return {};
-};
+const set = (vm: Vm, change: Change) => callOf(VmService.method.set, { ...change, vm: vm.name });
 
 export const modelOf = (pc: PcSpec | undefined, disk: string): string =>
   pc?.diskModels[disk] ?? pc?.diskModel ?? "";
-
-/** Whether the VM currently supports hot-plug. */
-export function hasHotPlug(vm: Vm, disk?: string): boolean {
-  // Of a q35 VM's disks, only those of the virtio model support hot-plug.
-  const isFixed = disk !== undefined && vm.pc && modelOf(vm.pc, disk) !== "virtio";
-  return !isFixed && vm.spec?.bus === "pci" && !vm.pending.includes("bus");
-}
-
-export const whenAdded = (vm: Vm, disk?: string): string => {
-  if (isOff(vm)) return "";
-  if (!hasHotPlug(vm, disk)) return " The change takes effect at the next boot.";
-  return vm.state === "suspended"
-    ? " The device is hot-plugged when the VM resumes."
-    : " The device is hot-plugged immediately.";
-};
-
-const whenRemoved = (vm: Vm, disk?: string): string[] => {
-  if (isOff(vm)) return [];
-  return hasHotPlug(vm, disk)
-    ? [
-        "The device is hot-unplugged immediately. Stop using it in the guest first, or unwritten data may be lost.",
-      ]
-    : ["The change takes effect at the next boot."];
-};
 
 /** A disk to add: an existing volume or, if `volume` is empty, a new one of this size. */
 export interface NewDisk {
@@ -77,12 +51,9 @@ export const addDisk: Action<Part<NewDisk>> = {
   ...common,
   name: "Add disk",
   disabledReason: ({ vm }) => whyImporting(vm),
-  run: ({ vm, part }, meta) =>
-    set(
-      vm,
-      part.volume ? { spec: { disks: [part.volume] } } : { newDiskBytes: newDiskBytesOf([part]) },
-      meta,
-    ),
+  ...calling(({ vm, part }) =>
+    set(vm, part.volume ? { spec: { disks: [part.volume] } } : { newDiskBytes: newDiskBytesOf([part]) }),
+  ),
   command: ({ vm, part }) => ["vm", "set", vm.name, "--add-disk", diskWordOf(part)],
 };
 
@@ -92,9 +63,9 @@ export const setDiskModel: Prompt<Part<string>> = {
   disabledReason: ({ vm }) => whyImporting(vm),
   title: ({ part }) => `Set the model of ${part}`,
   label: "Model",
-  effect: "The change takes effect at the next boot. The guest needs a driver for the model.",
+  effect: "The guest needs a driver for the model.",
   first: ({ vm, part }) => modelOf(vm.spec?.pc, part),
-  run: ({ vm, part }, model, meta) => set(vm, { spec: { pc: { diskModels: { [part]: model } } } }, meta),
+  ...callingWith(({ vm, part }, model) => set(vm, { spec: { pc: { diskModels: { [part]: model } } } })),
   command: ({ vm, part }, model) => ["vm", "set", vm.name, "--disk-model", `${part}=${model}`],
 };
 
@@ -107,7 +78,7 @@ export const nicWordOf = ({ network, mac }: NewNic): string => (mac ? `${network
 export const addNic: Action<Part<NewNic>> = {
   ...common,
   name: "Add NIC",
-  run: ({ vm, part }, meta) => set(vm, { spec: { nics: [part] } }, meta),
+  ...calling(({ vm, part }) => set(vm, { spec: { nics: [part] } })),
   command: ({ vm, part }) => ["vm", "set", vm.name, "--add-net", nicWordOf(part)],
 };
 
@@ -124,9 +95,11 @@ export const removeDisk: Action<Part<string>> = {
   disabledReason: ({ vm }) => whyImporting(vm),
   confirm: ({ vm, part }) => ({
     title: `Remove disk ${part} from ${vm.name}?`,
-    effects: ["The volume and its data are kept.", ...whenRemoved(vm, part)],
+    effects: [
+      "The volume and its data are kept. Stop using it in the guest first, or unwritten data may be lost.",
+    ],
   }),
-  run: ({ vm, part }, meta) => set(vm, { removeDisks: [part] }, meta),
+  ...calling(({ vm, part }) => set(vm, { removeDisks: [part] })),
   command: ({ vm, part }) => ["vm", "set", vm.name, "--remove-disk", part],
 };
 
@@ -137,9 +110,9 @@ export const removeNic: Action<Part<Nic>> = {
   disabledReason: common.disabledReason,
   confirm: ({ vm, part }) => ({
     title: `Remove the NIC on ${part.network} from ${vm.name}?`,
-    effects: ["The NIC's addresses are released.", ...whenRemoved(vm)],
+    effects: ["The NIC's addresses are released."],
   }),
-  run: ({ vm, part }, meta) => set(vm, { removeNics: [part.mac] }, meta),
+  ...calling(({ vm, part }) => set(vm, { removeNics: [part.mac] })),
   command: ({ vm, part }) => ["vm", "set", vm.name, "--remove-net", part.mac],
 };
 
@@ -154,6 +127,6 @@ export const forceUnplug: Action<Vm> = {
     title: `Force-unplug the removed devices from ${vm.name}?`,
     effects: ["The guest is still using these devices. Unwritten data is lost."],
   }),
-  run: (vm, meta) => set(vm, { force: true }, meta),
+  ...calling(vm => set(vm, { force: true })),
   command: vm => ["vm", "set", vm.name, "--force"],
 };

@@ -1,8 +1,10 @@
+import { callOf } from "../../api/call.ts";
 import { client } from "../../api/client.ts";
 import type { PcSpec } from "../../api/gen/pool/v1/pc_pb.ts";
 import { VmService } from "../../api/gen/pool/v1/pool_pb.ts";
 import type { Vm } from "../../api/model.ts";
 import type { Action, Prompt } from "../action.ts";
+import { callingWith } from "../action.ts";
 import { start } from "./vm.ts";
 
 /** Describes the machine of a q35 VM. */
@@ -28,16 +30,12 @@ export const insertCd: Prompt<Vm> = {
   disabledReason: () => "",
   title: vm => `Insert a CD into ${vm.name}`,
   label: "ISO image",
-  effect: vm =>
-    vm.spec?.pc?.cdroms.includes("")
-      ? "The CD goes into the first empty drive."
-      : "No drive is empty, so the VM gets another drive at its next boot.",
+  effect: "The CD goes into the first empty drive. If no drive is empty, the VM gets another.",
   first: () => "",
   nothing: "Import an ISO image first",
-  run: async (vm, image, meta) => {
-    await client(VmService).set({ meta, vm: vm.name, spec: { pc: { cdroms: [image] } } });
-    return {};
-  },
+  ...callingWith((vm, image) =>
+    callOf(VmService.method.set, { vm: vm.name, spec: { pc: { cdroms: [image] } } }),
+  ),
   command: (vm, image) => ["vm", "set", vm.name, "--cdrom", image],
 };
 

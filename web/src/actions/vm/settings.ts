@@ -1,10 +1,9 @@
 import type { MessageInitShape } from "@bufbuild/protobuf";
-import { client } from "../../api/client.ts";
+import { callOf } from "../../api/call.ts";
 import { MEMORY_GROWTH_MAX, VM_RULES } from "../../api/gen/limits.ts";
 import { VmService, type VmSpecSchema } from "../../api/gen/pool/v1/pool_pb.ts";
 import type { Vm } from "../../api/model.ts";
-import { isOff } from "../../display.ts";
-import { bytes, parseBytes } from "../../ui/format.ts";
+import { exactBytes, parseBytes } from "../../ui/format.ts";
 import type { ActionResult, Meta } from "../action.ts";
 import { enterWhole, isWhole } from "../range.ts";
 import type { BootDraft } from "./boot.ts";
@@ -40,8 +39,8 @@ export function draftOf(vm: Vm): Draft {
     machine: spec?.pc ? "q35" : "builtin",
     name: vm.name,
     vcpus: String(spec?.vcpus ?? vm.vcpus),
-    memory: bytes(spec?.memoryBytes ?? vm.memoryBytes),
-    memoryMax: spec?.memoryMaxBytes ? bytes(spec.memoryMaxBytes) : "",
+    memory: exactBytes(spec?.memoryBytes ?? vm.memoryBytes),
+    memoryMax: spec?.memoryMaxBytes ? exactBytes(spec.memoryMaxBytes) : "",
     bus: spec?.bus || "mmio",
     ha: spec?.ha || vm.ha,
     priority: String(spec?.haPriority ?? vm.haPriority),
@@ -74,7 +73,7 @@ export function fieldErrorsOf(draft: Draft): Partial<Draft> {
   return fieldErrors;
 }
 
-export async function set(vm: string, changes: Partial<Draft>, meta: Meta): Promise<ActionResult> {
+export function setCall(vm: string, changes: Partial<Draft>) {
   const { name, vcpus, memory, memoryMax, bus, ha, priority, hostname, stopTimeout, freeze } = changes;
   const spec: MessageInitShape<typeof VmSpecSchema> = {
     ...(vcpus !== undefined && { vcpus: Number(vcpus) }),
@@ -94,38 +93,12 @@ export async function set(vm: string, changes: Partial<Draft>, meta: Meta): Prom
     machine: changes.machine,
     pc: changes.machine === "builtin" ? undefined : pcOf(changes),
   };
-  const changed = await client(VmService).set({ meta, vm, name: name ?? "", spec });
-  return name === undefined ? {} : { path: `/vms/${encodeURIComponent(changed.name)}/settings` };
+  return callOf(VmService.method.set, { vm, name: name ?? "", spec });
 }
 
-type Rules = typeof VM_RULES;
-type Immediate = {
-  [Key in keyof Rules as Rules[Key]["effect"] extends "Now" | "NowIfOff" ? Key : never]: string;
-};
-
-/** Words for exactly the settings that the pool applies immediately; empty for those that this form lacks. */
-const IMMEDIATE: Immediate = {
-  ha_priority: "HA priority",
-  ha: "turning automatic restart off",
-  stop_timeout_s: "shutdown timeout",
-  freeze: "file system freeze",
-  labels: "",
-  description: "",
-  protected: "",
-  firewall: "",
-  "pc.firmware_volume": "",
-};
-
-/** Describes when changes to a running VM take effect. Returns "" for a stopped VM. */
-export function effectOf(vm: Vm): string {
-  if (isOff(vm)) return "";
-  const has = (setting: string) => !vm.pending.includes(setting);
-  const most = vm.spec?.memoryMaxBytes ?? 0n;
-  const grows = vm.spec?.bus === "pci" && has("bus") && has("memory_max_bytes") && most > 0n;
-  return (
-    `These changes apply immediately: name, ${Object.values(IMMEDIATE).filter(Boolean).join(", ")}` +
-    `${grows ? `, and memory up to ${bytes(most)}` : ""}. Other changes take effect at the next boot.`
-  );
+export async function set(vm: string, changes: Partial<Draft>, meta: Meta): Promise<ActionResult> {
+  const changed = await setCall(vm, changes).send(meta);
+  return changes.name === undefined ? {} : { path: `/vms/${encodeURIComponent(changed.name)}/settings` };
 }
 
 const FLAGS: Record<keyof Draft, string> = {

@@ -1,12 +1,12 @@
+import { callOf } from "../../api/call.ts";
 import { client } from "../../api/client.ts";
 import { VmService } from "../../api/gen/pool/v1/pool_pb.ts";
 import type { Vm, VmSnapshot } from "../../api/model.ts";
 import { after, completed } from "../../api/task.ts";
 import { isOff, isStranded, vmPath, whyImporting } from "../../display.ts";
-import { list } from "../../ui/format.ts";
 import { option } from "../../ui/shell.ts";
 import type { Action, ActionResult, Meta, Prompt } from "../action.ts";
-import { step } from "../action.ts";
+import { calling, step } from "../action.ts";
 import { whyProtected } from "../metadata/metadata.ts";
 
 /** A VM snapshot together with the VM's current state. */
@@ -30,7 +30,7 @@ const disksThen = (snapshot: VmSnapshot): string[] =>
   snapshot.disks.map(disk => disk.slice(0, disk.lastIndexOf("@")));
 
 /** Disks that a revert skips: those attached only now, or only when the snapshot was taken. */
-export function otherDisks({ vm, snapshot }: SnapshotTarget): string[] {
+function otherDisks({ vm, snapshot }: SnapshotTarget): string[] {
   const then = disksThen(snapshot);
   return [...then.filter(disk => !vm.disks.includes(disk)), ...vm.disks.filter(disk => !then.includes(disk))];
 }
@@ -59,6 +59,10 @@ export interface Reversion extends SnapshotTarget {
 const restoresMemory = (kept: SnapshotTarget): boolean =>
   kept.snapshot.memory && otherDisks(kept).length === 0;
 
+const stopCall = ({ vm }: Reversion) => callOf(VmService.method.stop, { vm: vm.name, force: true });
+const revertCall = (kept: Reversion) =>
+  callOf(VmService.method.revert, { snapshot: full(kept), onlyCommonDisks: otherDisks(kept).length > 0 });
+
 /** Returns the commands for all steps of a revert. */
 export const revertCommandsOf = (kept: Reversion): string[][] => [
   ...(isOff(kept.vm) ? [] : [["vm", "stop", kept.vm.name, "--force"]]),
@@ -73,44 +77,28 @@ export const revert = {
   role: "operator",
   isDestructive: true,
   disabledReason: kept => {
-    const { vm, snapshot } = kept;
+    const { vm } = kept;
     if (isTaken(kept)) return isTaken(kept);
     if (vm.protected) return whyProtected(vm);
-    if (isStranded(vm) || vm.state === "migrating" || vm.state === "recovering")
-      return `${vm.name} is ${vm.state}`;
-    return disksThen(snapshot).some(disk => vm.disks.includes(disk))
-      ? ""
-      : `None of the snapshot's disks is still attached to ${vm.name}`;
+    const isBusy = isStranded(vm) || vm.state === "migrating" || vm.state === "recovering";
+    return isBusy ? `${vm.name} is ${vm.state}` : "";
   },
-  confirm: kept => {
-    const others = otherDisks(kept);
-    return {
-      title: `Revert ${kept.vm.name} to ${kept.snapshot.name}?`,
-      effects: [
-        ...(isOff(kept.vm) ? [] : ["The VM is forced off first. Data that was not written to disk is lost."]),
-        "The VM keeps its settings, and its disks are reverted. Their current content is kept as another snapshot for one week.",
-        ...(others.length > 0
-          ? [
-              `The VM's disks have changed since the snapshot. These are not reverted: ${list(others, others.length)}.`,
-            ]
-          : []),
-        ...(restoresMemory(kept)
-          ? [
-              kept.isRestarted
-                ? "The VM continues from the saved memory."
-                : "The VM is then suspended. “Resume” continues it from the saved memory.",
-            ]
-          : []),
-      ],
-    };
-  },
+  confirm: kept => ({
+    title: `Revert ${kept.vm.name} to ${kept.snapshot.name}?`,
+    effects: [
+      ...(isOff(kept.vm) ? [] : ["The VM is forced off first. Data that was not written to disk is lost."]),
+      otherDisks(kept).length > 0
+        ? "The VM keeps its settings. Only the disks that it has both now and in the snapshot are reverted."
+        : "The VM keeps its settings, and its disks are reverted.",
+      ...(restoresMemory(kept) ? ["When the VM is resumed, it continues from the saved memory."] : []),
+    ],
+  }),
+  calls: kept => [...(isOff(kept.vm) ? [] : [stopCall(kept)]), revertCall(kept)],
   run: async (kept, meta) => {
-    const onlyCommonDisks = otherDisks(kept).length > 0;
     const vm = kept.vm.name;
-    if (!isOff(kept.vm))
-      await completed(await client(VmService).stop({ meta: step(meta, "stop"), vm, force: true }));
-    await client(VmService)
-      .revert({ meta, snapshot: full(kept), onlyCommonDisks })
+    if (!isOff(kept.vm)) await completed(await stopCall(kept).send(step(meta, "stop")));
+    await revertCall(kept)
+      .send(meta)
       .then(completed)
       .catch(after(`VM ${vm} is stopped, and the revert did not finish`));
     if (!kept.isRestarted) return {};
@@ -166,9 +154,6 @@ export const remove: Action<SnapshotTarget> = {
     effects: [`${kept.vm.name} and clones of the snapshot are not affected.`],
     typed: full(kept),
   }),
-  run: async (kept, meta) => {
-    await client(VmService).deleteSnapshot({ meta, snapshot: full(kept) });
-    return {};
-  },
+  ...calling(kept => callOf(VmService.method.deleteSnapshot, { snapshot: full(kept) })),
   command: kept => ["vm", "delete-snapshot", full(kept)],
 };

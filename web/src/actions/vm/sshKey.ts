@@ -1,6 +1,8 @@
+import { callOf } from "../../api/call.ts";
 import { client } from "../../api/client.ts";
 import { SshKeyService } from "../../api/gen/pool/v1/ssh_key_pb.ts";
 import type { Action, Prompt } from "../action.ts";
+import { calling } from "../action.ts";
 
 /** Saves a public key, which is given as a line of authorized_keys. */
 export const save: Prompt<string> = {
@@ -37,9 +39,6 @@ export const remove: Action<{ name: string }> = {
     title: `Delete the saved key ${name}?`,
     effects: ["Guests that have the key keep it."],
   }),
-  run: async ({ name }, meta) => {
-    await client(SshKeyService).delete({ meta, name });
-    return {};
-  },
+  ...calling(({ name }) => callOf(SshKeyService.method.delete, { name })),
   command: ({ name }) => ["ssh-key", "delete", name],
 };

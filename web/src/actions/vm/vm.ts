@@ -1,17 +1,17 @@
+import { callOf } from "../../api/call.ts";
 import { client } from "../../api/client.ts";
 import { faultOf } from "../../api/errors.ts";
 import { STOP_TIMEOUT_S_DEFAULT } from "../../api/gen/limits.ts";
 import { HostService, VmService } from "../../api/gen/pool/v1/pool_pb.ts";
-import type { Task, Vm, VmState } from "../../api/model.ts";
+import type { Vm, VmState } from "../../api/model.ts";
 import { after, completed } from "../../api/task.ts";
-import { isOff, isStranded, settingLabel } from "../../display.ts";
+import { isOff, isStranded } from "../../display.ts";
 import type { Action, ActionResult, Prompt } from "../action.ts";
-import { type Meta, step } from "../action.ts";
+import { begun, calling, type Meta, step } from "../action.ts";
 import { CHECK_POWER } from "../host/host.ts";
 import { whyProtected } from "../metadata/metadata.ts";
 import { COPY_ALL, cloneFrom } from "./snapshot.ts";
 
-const begun = (task: Task): ActionResult => ({ task: task.id });
 const UP: readonly VmState[] = ["running", "starting", "migrating", "paused"];
 
 const whyStranded = (vm: Vm): string =>
@@ -41,6 +41,8 @@ export const startAt: Prompt<Vm> = {
   command: (vm, host) => ["vm", "start", vm.name, "--host", host],
 };
 
+const confirmation = (vm: Vm) => callOf(HostService.method.confirmDead, { host: vm.host });
+
 /** Replaces `start` while the VM's host is down. */
 export const startElsewhere: Action<Vm> = {
   name: "Start",
@@ -53,8 +55,9 @@ export const startElsewhere: Action<Vm> = {
     effects: [`${vm.name} has no automatic restart, so it may still be running on ${vm.host}.`, CHECK_POWER],
     typed: vm.host,
   }),
+  calls: vm => [confirmation(vm)],
   run: async (vm, meta) => {
-    await client(HostService).confirmDead({ meta, host: vm.host });
+    await confirmation(vm).send(meta);
     return start.run(vm, step(meta, "start"));
   },
   command: vm => ["host", "confirm-dead", vm.host],
@@ -72,7 +75,7 @@ export const stop: Action<Vm> = {
       `If the shutdown timeout expires (${STOP_TIMEOUT_S_DEFAULT} s by default), the VM is forced off.`,
     ],
   }),
-  run: async (vm, meta) => begun(await client(VmService).stop({ meta, vm: vm.name })),
+  ...calling(vm => callOf(VmService.method.stop, { vm: vm.name }), begun),
   command: vm => ["vm", "stop", vm.name],
 };
 
@@ -95,7 +98,7 @@ export const forceOff: Action<Vm> = {
           title: `Force off ${vm.name}?`,
           effects: ["The guest does not shut down cleanly. Data that was not written to disk is lost."],
         },
-  run: async (vm, meta) => begun(await client(VmService).stop({ meta, vm: vm.name, force: true })),
+  ...calling(vm => callOf(VmService.method.stop, { vm: vm.name, force: true }), begun),
   command: vm => ["vm", "stop", vm.name, "--force"],
 };
 
@@ -106,14 +109,9 @@ export const reboot: Action<Vm> = {
   disabledReason: vm => (UP.includes(vm.state) ? "" : `${vm.name} is ${vm.state}`),
   confirm: vm => ({
     title: `Reboot ${vm.name}?`,
-    effects: [
-      "The guest shuts down and starts again on the same host.",
-      ...(vm.pending.length > 0
-        ? [`These pending changes take effect: ${vm.pending.map(settingLabel).join(", ")}.`]
-        : []),
-    ],
+    effects: ["The guest shuts down and starts again on the same host. Pending changes take effect."],
   }),
-  run: async (vm, meta) => begun(await client(VmService).reboot({ meta, vm: vm.name })),
+  ...calling(vm => callOf(VmService.method.reboot, { vm: vm.name }), begun),
   command: vm => ["vm", "reboot", vm.name],
 };
 
@@ -127,7 +125,7 @@ export const reset: Action<Vm> = {
       "The VM is forced off and starts again on the same host. Data that was not written to disk is lost.",
     ],
   }),
-  run: async (vm, meta) => begun(await client(VmService).reboot({ meta, vm: vm.name, force: true })),
+  ...calling(vm => callOf(VmService.method.reboot, { vm: vm.name, force: true }), begun),
   command: vm => [...reboot.command(vm), "--force"],
 };
 
@@ -210,24 +208,16 @@ const removing = (withDisks: boolean): Action<Vm> => ({
   role: "operator",
   isDestructive: true,
   disabledReason: vm => (isOff(vm) ? whyStranded(vm) || whyProtected(vm) : `Stop ${vm.name} first`),
-  confirm: vm => {
-    const deleted = withDisks ? vm.ownDisks : [];
-    const kept = [...vm.disks, vm.pc?.firmwareVolume].filter(disk => disk && !deleted.includes(disk));
-    return {
-      title: `Delete ${vm.name}?`,
-      effects: [
-        "The VM and its settings are deleted permanently.",
-        ...(deleted.length > 0 ? [`These volumes and their data are deleted: ${deleted.join(", ")}.`] : []),
-        ...(kept.length > 0 ? [`These volumes are kept: ${kept.join(", ")}.`] : []),
-      ],
-      typed: vm.name,
-    };
-  },
-  run: async (vm, meta) => {
-    const request = { meta, vm: vm.name };
-    await (withDisks ? client(VmService).deleteWithDisks(request) : client(VmService).delete(request));
-    return { path: "/vms" };
-  },
+  confirm: vm => ({
+    title: `Delete ${vm.name}?`,
+    effects: ["The VM and its settings are deleted permanently."],
+    typed: vm.name,
+  }),
+  ...calling(
+    ({ name: vm }) =>
+      withDisks ? callOf(VmService.method.deleteWithDisks, { vm }) : callOf(VmService.method.delete, { vm }),
+    () => ({ path: "/vms" }),
+  ),
   command: vm => ["vm", "delete", vm.name, ...(withDisks ? ["--disks"] : [])],
 });
 

@@ -1,7 +1,9 @@
+import { callOf } from "../../api/call.ts";
 import { client } from "../../api/client.ts";
 import { VolumeService } from "../../api/gen/pool/v1/pool_pb.ts";
 import type { Volume } from "../../api/model.ts";
 import type { Action, ActionResult, Meta } from "../action.ts";
+import { begun, calling } from "../action.ts";
 import { inUse } from "./volume.ts";
 
 /** The host and address at which a volume is served over NBD. */
@@ -46,8 +48,6 @@ export const stop: Action<Volume> = {
     title: `Stop serving ${volume.name} over NBD?`,
     effects: ["Clients are disconnected immediately. Flush and disconnect them first."],
   }),
-  run: async (volume, meta) => ({
-    task: (await client(VolumeService).stopNbd({ meta, volume: volume.name })).id,
-  }),
+  ...calling(volume => callOf(VolumeService.method.stopNbd, { volume: volume.name }), begun),
   command: volume => ["volume", "nbd", volume.name, "--stop"],
 };

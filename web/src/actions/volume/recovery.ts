@@ -1,9 +1,11 @@
+import { callOf } from "../../api/call.ts";
 import { client } from "../../api/client.ts";
 import { RecoveryService } from "../../api/gen/pool/v1/recovery_pb.ts";
 import type { LostFound, VolumeCopy } from "../../api/model.ts";
 import { volumePath } from "../../display.ts";
 import { list } from "../../ui/format.ts";
 import type { Action, Prompt } from "../action.ts";
+import { calling } from "../action.ts";
 
 /** The replica from which an unavailable volume is recovered. */
 export interface Choice {
@@ -42,12 +44,13 @@ export const recover: Action<Choice> = {
     ],
     typed: volume,
   }),
-  run: async (choice, meta) => {
-    const { volume, copy } = choice;
-    const request = { meta, volume, host: copy.host, giveUp: givenUp(choice) };
-    await client(RecoveryService).recover(request);
-    return {};
-  },
+  ...calling(choice =>
+    callOf(RecoveryService.method.recover, {
+      volume: choice.volume,
+      host: choice.copy.host,
+      giveUp: givenUp(choice),
+    }),
+  ),
   command: choice => [
     ...["volume", "recover", choice.volume, "--from", choice.copy.host],
     ...givenUp(choice).flatMap(host => ["--give-up", host]),
@@ -101,9 +104,6 @@ export const remove: Action<LostFound> = {
     effects: ["This cannot be undone."],
     typed: nameOf(data),
   }),
-  run: async ({ id, host }, meta) => {
-    await client(RecoveryService).delete({ meta, id, host });
-    return {};
-  },
+  ...calling(({ id, host }) => callOf(RecoveryService.method.delete, { id, host })),
   command: ({ id, host }) => ["volume", "lost-found", "delete", `vol-${id}`, host],
 };

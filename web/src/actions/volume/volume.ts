@@ -1,10 +1,13 @@
+import { callOf } from "../../api/call.ts";
 import { client } from "../../api/client.ts";
 import { SnapshotService, VmService, VolumeService } from "../../api/gen/pool/v1/pool_pb.ts";
 import type { Snapshot, Volume } from "../../api/model.ts";
+import { after, completed } from "../../api/task.ts";
 import { objectOf, vmPath, volumePath } from "../../display.ts";
-import { bytes, count, list, parseBytes } from "../../ui/format.ts";
+import { bytes, count, exactBytes, list, parseBytes } from "../../ui/format.ts";
 import { option } from "../../ui/shell.ts";
 import type { Action, ActionResult, Meta, Prompt } from "../action.ts";
+import { begun, calling, callingWith, step } from "../action.ts";
 import {
   type MetadataDraft,
   metadataFlagsOf,
@@ -95,7 +98,12 @@ export const scrub: Action<Volume> = {
   command: volume => ["volume", "scrub", volume.name],
 };
 
-export const remove: Action<Volume> = {
+const deletion = (volume: Volume) => callOf(VolumeService.method.delete, { volume: volume.name });
+const snapshotDeletion = (snapshot: string) => callOf(SnapshotService.method.delete, { snapshot });
+const snapshotsOf = ({ name, snapshots }: Volume): string[] =>
+  snapshots.map(snapshot => `${name}@${snapshot}`);
+
+const removeAlone: Action<Volume> = {
   name: "Delete",
   call: "VolumeService/Delete",
   role: "operator",
@@ -103,19 +111,35 @@ export const remove: Action<Volume> = {
   disabledReason: volume => whyProtected(volume) || whyNotFree(volume),
   confirm: volume => ({
     title: `Delete ${volume.name}?`,
-    effects: [
-      "The volume's data is deleted from all hosts.",
-      ...(volume.snapshots.length > 0
-        ? [`These snapshots are also deleted: ${volume.snapshots.join(", ")}.`]
-        : []),
-    ],
+    effects: ["This cannot be undone."],
     typed: volume.name,
   }),
-  run: async (volume, meta) => {
-    await client(VolumeService).delete({ meta, volume: volume.name });
-    return { path: "/volumes" };
-  },
+  ...calling(deletion, () => ({ path: "/volumes" })),
   command: volume => ["volume", "delete", volume.name],
+};
+
+export const remove: Action<Volume> = {
+  ...removeAlone,
+  alternative: {
+    when: volume => volume.snapshots.length > 0,
+    label: "Also delete the snapshots",
+    by: {
+      ...removeAlone,
+      calls: volume => [...snapshotsOf(volume).map(snapshotDeletion), deletion(volume)],
+      run: async (volume, meta) => {
+        const { snapshots } = await client(SnapshotService).list({ volume: volume.name });
+        // Only the snapshots that the dialog listed. Their IDs keep the request IDs stable for a retry.
+        for (const snapshot of snapshots.filter(each => volume.snapshots.includes(each.name))) {
+          await snapshotDeletion(full(snapshot))
+            .send(step(meta, String(snapshot.id)))
+            .then(completed)
+            .catch(after(`snapshot ${snapshot.name} was not deleted`));
+        }
+        return removeAlone.run(volume, meta);
+      },
+      commandsBefore: volume => snapshotsOf(volume).map(snapshot => ["snapshot", "delete", snapshot]),
+    },
+  },
 };
 
 /** Initial size of a VM that is created from a volume. */
@@ -152,16 +176,15 @@ export const resize: Prompt<Volume> = {
   label: "New size",
   effect:
     "A running guest sees the new size immediately. Extend the file system inside the guest afterwards.",
-  first: volume => bytes(volume.sizeBytes),
+  first: volume => exactBytes(volume.sizeBytes),
   fieldError: (size, volume) => {
     const wanted = parseBytes(size);
     if (!wanted) return "Enter a size, such as 20 GiB";
-    return wanted > volume.sizeBytes ? "" : `The volume is ${bytes(volume.sizeBytes)} and cannot shrink`;
+    return wanted > volume.sizeBytes ? "" : `The volume is ${exactBytes(volume.sizeBytes)} and cannot shrink`;
   },
-  run: async (volume, size, meta) => {
-    await client(VolumeService).resize({ meta, volume: volume.name, sizeBytes: parseBytes(size) ?? 0n });
-    return {};
-  },
+  ...callingWith((volume, size) =>
+    callOf(VolumeService.method.resize, { volume: volume.name, sizeBytes: parseBytes(size) ?? 0n }),
+  ),
   command: (volume, size) => ["volume", "resize", volume.name, mib(parseBytes(size) ?? 0n)],
 };
 
@@ -190,15 +213,10 @@ export const revert: Action<Snapshot> = {
   disabledReason: snapshot => (snapshot.state === "ready" ? "" : "The snapshot is not ready"),
   confirm: snapshot => ({
     title: `Revert ${snapshot.volume} to ${snapshot.name}?`,
-    effects: [
-      "All data written since the snapshot is lost.",
-      "The volume must not be in use: stop its VM first.",
-    ],
+    effects: ["This cannot be undone."],
     typed: full(snapshot),
   }),
-  run: async (snapshot, meta) => ({
-    task: (await client(VolumeService).revert({ meta, snapshot: full(snapshot) })).id,
-  }),
+  ...calling(snapshot => callOf(VolumeService.method.revert, { snapshot: full(snapshot) }), begun),
   command: snapshot => ["volume", "revert", full(snapshot)],
 };
 
@@ -237,8 +255,6 @@ export const removeSnapshot: Action<Snapshot> = {
     effects: ["The volume and clones of the snapshot are not affected."],
     typed: full(snapshot),
   }),
-  run: async (snapshot, meta) => ({
-    task: (await client(SnapshotService).delete({ meta, snapshot: full(snapshot) })).id,
-  }),
+  ...calling(snapshot => callOf(SnapshotService.method.delete, { snapshot: full(snapshot) }), begun),
   command: snapshot => ["snapshot", "delete", full(snapshot)],
 };

@@ -3,7 +3,7 @@ import { VOLUME_RULES } from "../../api/gen/limits.ts";
 import { VolumeService } from "../../api/gen/pool/v1/pool_pb.ts";
 import type { Volume } from "../../api/model.ts";
 import { volumePath } from "../../display.ts";
-import { parseRate, rate } from "../../ui/format.ts";
+import { exactRate, parseRate } from "../../ui/format.ts";
 import type { ActionResult, Meta } from "../action.ts";
 import { enterWhole, isWhole } from "../range.ts";
 import { mib } from "../vm/settings.ts";
@@ -22,7 +22,7 @@ export const draftOf = (volume: Volume): Draft => ({
   name: volume.name,
   replicas: String(volume.replicasWanted),
   operations: volume.operationsPerSMax > 0n ? String(volume.operationsPerSMax) : "",
-  bandwidth: volume.bytesPerSMax > 0n ? rate(volume.bytesPerSMax) : "",
+  bandwidth: volume.bytesPerSMax > 0n ? exactRate(volume.bytesPerSMax) : "",
 });
 
 /** Returns validation errors by field. The server checks whether more replicas can be placed. */

@@ -1,5 +1,5 @@
 import { Link } from "react-router";
-import { FaultText } from "../../actions/ActionButton.tsx";
+import { FaultText } from "../../actions/FaultText.tsx";
 import { type Filter, fits } from "../../activity/filter.ts";
 import { client } from "../../api/client.ts";
 import { MigrationService } from "../../api/gen/pool/v1/pool_pb.ts";
@@ -28,8 +28,10 @@ const FIELDS: readonly Field<Migration>[] = [
   { head: "Start", cell: ({ startedMs }) => startedMs > 0n && moment(startedMs), isShort: true },
   {
     head: "Duration",
-    cell: ({ startedMs, endedMs, outcome }) =>
-      (endedMs > 0n || outcome === "running") && <Elapsed startMs={startedMs} endMs={endedMs} />,
+    cell: ({ startedMs, endedMs, outcome, record }) =>
+      record && outcome !== "running"
+        ? duration(record.totalMs)
+        : (endedMs > 0n || outcome === "running") && <Elapsed startMs={startedMs} endMs={endedMs} />,
     isShort: true,
   },
   {

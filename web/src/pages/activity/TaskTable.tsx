@@ -1,4 +1,5 @@
-import { ActionButton, FaultText } from "../../actions/ActionButton.tsx";
+import { ActionButton } from "../../actions/ActionButton.tsx";
+import { FaultText } from "../../actions/FaultText.tsx";
 import { cancelTask } from "../../actions/monitoring/task.ts";
 import { type Filter, fits } from "../../activity/filter.ts";
 import { client } from "../../api/client.ts";

@@ -1,7 +1,8 @@
 import { useState } from "react";
-import { ActionButton, Button, commandLines, FaultText } from "../../actions/ActionButton.tsx";
+import { ActionButton, Button, commandLines } from "../../actions/ActionButton.tsx";
 import { andThen } from "../../actions/action.ts";
 import { DialogButton } from "../../actions/DialogButton.tsx";
+import { FaultText } from "../../actions/FaultText.tsx";
 import { FormDialog } from "../../actions/FormDialog.tsx";
 import {
   CHANNEL_TYPES,
@@ -116,7 +117,7 @@ interface EditProperties {
 }
 
 function Edit({ channel, onDone, onClose }: EditProperties) {
-  const { draft, field, isReady } = useDraft(draftOf(channel), () => ({}));
+  const { draft, changes, field, isReady } = useDraft(draftOf(channel), () => ({}));
   const { webhook, mail } = channel?.spec ?? {};
   const secret = (isKept: unknown) =>
     ({
@@ -130,7 +131,7 @@ function Edit({ channel, onDone, onClose }: EditProperties) {
       verb={channel ? "Save" : "Add"}
       isReady={isReady}
       command={commandOf(channel ? "set" : "create", draft)}
-      submit={meta => (channel ? change : create)(draft, meta).finally(onDone)}
+      submit={meta => (channel ? change(channel.name, changes, meta) : create(draft, meta)).finally(onDone)}
       onClose={onClose}
     >
       {!channel && <TextField label="Name" required autoFocus {...field("name")} />}

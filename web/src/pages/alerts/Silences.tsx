@@ -1,9 +1,11 @@
-import { ActionButton, FaultText } from "../../actions/ActionButton.tsx";
+import { ActionButton } from "../../actions/ActionButton.tsx";
 import { andThen } from "../../actions/action.ts";
 import { DialogButton } from "../../actions/DialogButton.tsx";
+import { FaultText } from "../../actions/FaultText.tsx";
 import { FormDialog } from "../../actions/FormDialog.tsx";
 import { commandOf, create, remove } from "../../actions/monitoring/silence.ts";
 import { useDraft } from "../../actions/useDraft.ts";
+import { sentence } from "../../api/errors.ts";
 import type { Silence } from "../../api/gen/pool/v1/notification_pb.ts";
 import type { Alert } from "../../api/model.ts";
 import type { Answer } from "../../api/useQuery.ts";
@@ -12,11 +14,24 @@ import { TextField } from "../../ui/Form.tsx";
 import { moment, parseSpan } from "../../ui/format.ts";
 import type { Field } from "../../ui/Records.tsx";
 import { Records } from "../../ui/Records.tsx";
+import { Glyph } from "../../ui/State.tsx";
 import { Text } from "../../ui/Text.tsx";
 
 const FIELDS: readonly Field<Silence>[] = [
   { head: "Alert", cell: silence => <Text>{silence.alert || "all"}</Text> },
-  { head: "Object", cell: silence => <Text>{silence.object || "all"}</Text> },
+  {
+    head: "Object",
+    cell: ({ object, warning }) => (
+      <>
+        <Text>{object || "all"}</Text>
+        {warning && (
+          <div className="small">
+            <Glyph tone="warn" /> <Text>{sentence(warning)}</Text>
+          </div>
+        )}
+      </>
+    ),
+  },
   { head: "Until", cell: silence => moment(silence.endsMs), isShort: true },
   { head: "User", cell: silence => <Text>{principalName(silence.principal)}</Text> },
   { head: "Comment", cell: silence => <Text>{silence.comment}</Text>, width: "36%" },

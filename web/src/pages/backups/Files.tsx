@@ -1,6 +1,7 @@
 import { useState } from "react";
-import { ActionButton, FaultText } from "../../actions/ActionButton.tsx";
+import { ActionButton } from "../../actions/ActionButton.tsx";
 import { download, ENTRIES_MAX, type GuestPath, listFiles } from "../../actions/backup/files.ts";
+import { FaultText } from "../../actions/FaultText.tsx";
 import type { Backup } from "../../api/gen/pool/v1/backup_pb.ts";
 import { useQuery } from "../../api/useQuery.ts";
 import { Dialog } from "../../ui/Dialog.tsx";

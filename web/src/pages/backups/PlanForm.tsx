@@ -1,6 +1,7 @@
 import { useState } from "react";
 import {
   add,
+  changedFields,
   commandOf,
   DAYS,
   type Draft,
@@ -10,6 +11,7 @@ import {
   PERIODS,
   parse,
   set,
+  setCall,
   specOf,
 } from "../../actions/backup/plan.ts";
 import { FormDialog } from "../../actions/FormDialog.tsx";
@@ -43,20 +45,25 @@ export function PlanForm({ plan, targets, onClose }: Properties) {
   const usable = targets
     .filter(each => !each.readOnly || each.name === plan?.spec?.target)
     .map(each => each.name);
-  const [target, setTarget] = useState(plan?.spec?.target ?? usable[0] ?? "");
+  const [chosenTarget, setTarget] = useState<string>();
+  const target = chosenTarget ?? plan?.spec?.target ?? usable[0] ?? "";
   const before = plan ? specOf(plan) : defaultSpec(target);
   const { draft, fieldErrors, field } = useDraft(draftOf(plan?.name ?? "", before), (_, all) =>
     fieldErrorsOf(all),
   );
   const spec = parse(draft, { target, paused: before.paused });
-  const isValid = Object.keys(fieldErrors).length === 0;
+  // The plan as the untouched form would send it, so that only the user's edits differ.
+  const untouched = parse(draftOf(draft.name, before), before);
+  const fields = changedFields(untouched, spec);
+  const isValid = Object.keys(fieldErrors).length === 0 && (!plan || fields.length > 0);
   return (
     <FormDialog
       title={plan ? `Edit ${plan.name}` : "Create plan"}
       verb={plan ? "Save" : "Create"}
       isReady={isValid}
-      command={isValid ? commandOf(draft.name || "NAME", spec, plan?.spec) : []}
-      submit={meta => (plan ? set : add)(draft.name, spec, meta)}
+      command={isValid ? commandOf(draft.name || "NAME", spec, plan && untouched) : []}
+      call={plan && isValid ? setCall(plan.name, spec, fields) : undefined}
+      submit={meta => (plan ? set(plan.name, spec, fields, meta) : add(draft.name, spec, meta))}
       onClose={onClose}
     >
       <div className="sizes">

@@ -58,7 +58,7 @@ export function Plans({ plans, targets, onChange }: Properties) {
       </ul>
       {edited && (
         <PlanForm
-          plan={edited === "new" ? undefined : edited}
+          plan={edited === "new" ? undefined : (plans.find(plan => plan.id === edited.id) ?? edited)}
           targets={targets}
           onClose={() => {
             setEdited(undefined);

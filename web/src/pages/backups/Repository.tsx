@@ -1,7 +1,8 @@
 import { useState } from "react";
-import { ActionButton, Button, FaultText } from "../../actions/ActionButton.tsx";
+import { ActionButton, Button } from "../../actions/ActionButton.tsx";
 import { andThen } from "../../actions/action.ts";
 import { pin, remove, sourceOf, testRestore, unpin, verify } from "../../actions/backup/repository.ts";
+import { FaultText } from "../../actions/FaultText.tsx";
 import { client } from "../../api/client.ts";
 import { sentence } from "../../api/errors.ts";
 import {

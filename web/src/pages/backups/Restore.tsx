@@ -1,8 +1,9 @@
 import { useState } from "react";
 import { Link } from "react-router";
-import { ActionButton, FaultText } from "../../actions/ActionButton.tsx";
+import { ActionButton } from "../../actions/ActionButton.tsx";
 import { refOf } from "../../actions/backup/repository.ts";
-import { commandOf, freeName, restore } from "../../actions/backup/restore.ts";
+import { commandOf, freeName, restore, restoreCall } from "../../actions/backup/restore.ts";
+import { FaultText } from "../../actions/FaultText.tsx";
 import { FormDialog } from "../../actions/FormDialog.tsx";
 import { cancelTask } from "../../actions/monitoring/task.ts";
 import { client } from "../../api/client.ts";
@@ -61,6 +62,7 @@ export function Restore({ backup, original, onClose }: Properties) {
       verb="Restore"
       isReady={name !== "" && !(isVm && mapping.isLoading)}
       command={commandOf(backup, options)}
+      call={restoreCall(backup, options)}
       submit={async meta => {
         setResponse(await restore(backup, options, meta));
         return {};
@@ -95,7 +97,7 @@ export function Restore({ backup, original, onClose }: Properties) {
   );
 }
 
-/** Maps each network of a backup to the pool's network of that name, or to none, until the user chooses another. */
+/** Maps each network of a backup to itself, which leaves the choice to the pool, until the user chooses another. */
 function useNetworkMapping(backup: Backup) {
   const [chosen, setChosen] = useState<ReadonlyMap<string, string>>(new Map());
   const { value, fault } = useQuery(
@@ -108,10 +110,7 @@ function useNetworkMapping(backup: Backup) {
   );
   const available = value?.[1].networks.map(network => network.name) ?? [];
   const networks = Object.fromEntries(
-    (value?.[0].networks ?? []).map(from => [
-      from,
-      chosen.get(from) ?? (available.includes(from) ? from : ""),
-    ]),
+    (value?.[0].networks ?? []).map(from => [from, chosen.get(from) ?? from]),
   );
   const fields = (
     <>
@@ -124,7 +123,8 @@ function useNetworkMapping(backup: Backup) {
           value={to}
           onChange={next => setChosen(new Map(chosen).set(from, next))}
           options={[
-            ...available.map(name => ({ value: name, label: name })),
+            { value: from, label: "Same network as in the backup" },
+            ...available.filter(name => name !== from).map(name => ({ value: name, label: name })),
             { value: "", label: "None (omit these NICs)" },
           ]}
         />
@@ -160,7 +160,8 @@ function Progress({ response, result, onClose }: ProgressProperties) {
         ) : (
           <Problem tone="bad" text={`Nothing was restored: ${task?.error || "the task was cancelled"}`} />
         )}
-        {[...notes, ...(task?.notes ?? [])].map(note => (
+        {/* The response's notes are predictions, and the task's are results. */}
+        {(task?.state === "running" ? notes : (task?.notes ?? [])).map(note => (
           <p key={note} className="soft">
             <Text>{sentence(note)}</Text>
           </p>

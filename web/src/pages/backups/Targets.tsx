@@ -3,24 +3,22 @@ import { ActionButton, Button } from "../../actions/ActionButton.tsx";
 import { andThen } from "../../actions/action.ts";
 import { backUpPool } from "../../actions/backup/repository.ts";
 import { check, remove, takeOver } from "../../actions/backup/target.ts";
-import type { BackupRepository, BackupTarget } from "../../api/gen/pool/v1/backup_pb.ts";
-import { bytes, count, list, rate } from "../../ui/format.ts";
+import type { BackupTarget } from "../../api/gen/pool/v1/backup_pb.ts";
+import { bytes, count, exactRate, list } from "../../ui/format.ts";
 import { Entry, Problem } from "./Entry.tsx";
 import { AddTarget, EditTarget } from "./TargetForms.tsx";
 
 interface Properties {
   targets: readonly BackupTarget[];
-  repositories: readonly BackupRepository[];
   onChange: () => void;
 }
 
 const NO_POOL_STATE =
   "The pool state is not backed up here. Its daily backups begin with “Back up pool state”.";
 
-export function Targets({ targets, repositories, onChange }: Properties) {
-  const lacksPoolState = ({ name, readOnly }: BackupTarget) =>
-    !readOnly &&
-    !repositories.some(each => each.target === name && each.content === "pool" && !each.orphaned);
+const lacksPoolState = ({ readOnly, hasPoolBackup }: BackupTarget) => !readOnly && !hasPoolBackup;
+
+export function Targets({ targets, onChange }: Properties) {
   const [edited, setEdited] = useState<BackupTarget | "new">();
   const close = () => {
     setEdited(undefined);
@@ -85,7 +83,7 @@ const detailsOf = ({ readOnly, owner, repositories, storedBytes, hosts, bytesPer
   count(repositories, "repository", "repositories"),
   storedBytes > 0n && bytes(storedBytes),
   `reachable from ${hosts.filter(host => !host.problem).length} of ${count(hosts.length, "host")}`,
-  bytesPerSMax > 0n && `limited to ${rate(bytesPerSMax)}`,
+  bytesPerSMax > 0n && `limited to ${exactRate(bytesPerSMax)}`,
 ];
 
 /** Lists the hosts that cannot reach a target, grouped by cause. */

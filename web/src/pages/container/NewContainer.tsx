@@ -1,7 +1,8 @@
-import { Button, FaultText } from "../../actions/ActionButton.tsx";
+import { Button } from "../../actions/ActionButton.tsx";
 import { run, runCommandOf } from "../../actions/container/container.ts";
 import { draftOf, fieldErrorsOf } from "../../actions/container/settings.ts";
 import { NO_SOURCE, type Source, wordOf } from "../../actions/container/source.ts";
+import { FaultText } from "../../actions/FaultText.tsx";
 import { forwardOfPublished, hasForwards } from "../../actions/network/forward.ts";
 import { useValues } from "../../actions/useDraft.ts";
 import { useRun } from "../../actions/useRun.ts";

@@ -1,5 +1,5 @@
 import { useEffect, useRef, useState } from "react";
-import { FaultText } from "../../actions/ActionButton.tsx";
+import { FaultText } from "../../actions/FaultText.tsx";
 import { type Fault, faultOf } from "../../api/errors.ts";
 import type { Vm } from "../../api/model.ts";
 import { followLogs, Shell, type Sink } from "../../console/exec.ts";

@@ -1,8 +1,9 @@
 import { useState } from "react";
-import { ActionButton, FaultText } from "../../actions/ActionButton.tsx";
+import { ActionButton } from "../../actions/ActionButton.tsx";
 import { andThen } from "../../actions/action.ts";
 import { add, commandOf, EMPTY, remove, share, shareCommandOf } from "../../actions/container/registry.ts";
 import { DialogButton } from "../../actions/DialogButton.tsx";
+import { FaultText } from "../../actions/FaultText.tsx";
 import { FormDialog } from "../../actions/FormDialog.tsx";
 import { useValues } from "../../actions/useDraft.ts";
 import { client } from "../../api/client.ts";

@@ -1,7 +1,8 @@
-import { ActionButton, FaultText } from "../../actions/ActionButton.tsx";
+import { ActionButton } from "../../actions/ActionButton.tsx";
 import { andThen } from "../../actions/action.ts";
 import { commandOf, remove, store } from "../../actions/container/secret.ts";
 import { DialogButton } from "../../actions/DialogButton.tsx";
+import { FaultText } from "../../actions/FaultText.tsx";
 import { FormDialog } from "../../actions/FormDialog.tsx";
 import { useValues } from "../../actions/useDraft.ts";
 import { client } from "../../api/client.ts";

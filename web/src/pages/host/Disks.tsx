@@ -1,23 +1,33 @@
-import { ActionButton, FaultText } from "../../actions/ActionButton.tsx";
+import { ActionButton } from "../../actions/ActionButton.tsx";
+import { FaultText } from "../../actions/FaultText.tsx";
 import { actionsFor, add } from "../../actions/host/disk.ts";
 import { PromptButton } from "../../actions/PromptButton.tsx";
 import { client } from "../../api/client.ts";
 import { DiskService } from "../../api/gen/pool/v1/pool_pb.ts";
 import type { Disk, Host } from "../../api/model.ts";
-import { useQuery } from "../../api/useQuery.ts";
+import { usePolledQuery } from "../../api/useQuery.ts";
 import { diskTone } from "../../display.ts";
 import { useLive } from "../../live/index.ts";
 import { bytes, count } from "../../ui/format.ts";
 import { Glyph, State } from "../../ui/State.tsx";
 import { Text } from "../../ui/Text.tsx";
 
+/** Loads the disks of one host, or of all if `host` is empty. Some changes have no event, such as a removal's progress. */
+export function useDisks(host: string) {
+  const changes = useLive(({ events, hosts, tasks, volumes }) =>
+    [
+      events.find(event => event.kind === "disk.changed")?.revision,
+      hosts.map(each => [each.state, each.storeUsedBytes, each.volatileDisks]),
+      tasks.flatMap(task => (task.kind === "disk.remove" ? [task.id, task.state, task.phase] : [])),
+      volumes.reduce((sum, volume) => sum + volume.replicas.length, 0),
+    ].join(),
+  );
+  return usePolledQuery(signal => client(DiskService).list({ host }, { signal }), [host, changes]);
+}
+
 /** Lists a host's disks with their actions. */
 export function Disks({ host }: { host: Host }) {
-  const newest = useLive(pool => pool.events.find(event => event.kind === "disk.changed")?.revision);
-  const answer = useQuery(
-    signal => client(DiskService).list({ host: host.name }, { signal }),
-    [host.name, host.storeUsedBytes, host.state, host.volatileDisks, newest],
-  );
+  const answer = useDisks(host.name);
   return (
     <>
       <FaultText fault={answer.fault} />

@@ -1,5 +1,6 @@
-import { ActionButton, FaultText } from "../../actions/ActionButton.tsx";
+import { ActionButton } from "../../actions/ActionButton.tsx";
 import { andThen } from "../../actions/action.ts";
+import { FaultText } from "../../actions/FaultText.tsx";
 import { revokeToken } from "../../actions/host/host.ts";
 import { client } from "../../api/client.ts";
 import { HostService } from "../../api/gen/pool/v1/pool_pb.ts";

@@ -1,5 +1,5 @@
 import { useEffect, useRef, useState } from "react";
-import { FaultText } from "../../actions/ActionButton.tsx";
+import { FaultText } from "../../actions/FaultText.tsx";
 import { client } from "../../api/client.ts";
 import { HostSystemService } from "../../api/gen/pool/v1/system_pb.ts";
 import { useQuery } from "../../api/useQuery.ts";

@@ -1,6 +1,7 @@
 import { useState } from "react";
 import { Link } from "react-router";
-import { Button, FaultText } from "../../actions/ActionButton.tsx";
+import { Button } from "../../actions/ActionButton.tsx";
+import { FaultText } from "../../actions/FaultText.tsx";
 import { rekey, rekeyCommandOf } from "../../actions/host/host.ts";
 import { useRun } from "../../actions/useRun.ts";
 import type { JoinToken } from "../../api/model.ts";

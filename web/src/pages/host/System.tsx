@@ -1,4 +1,4 @@
-import { FaultText } from "../../actions/ActionButton.tsx";
+import { FaultText } from "../../actions/FaultText.tsx";
 import { client } from "../../api/client.ts";
 import type { HostInterface } from "../../api/gen/pool/v1/system_pb.ts";
 import { HostSystemService } from "../../api/gen/pool/v1/system_pb.ts";

@@ -1,4 +1,5 @@
-import { Button, FaultText } from "../../actions/ActionButton.tsx";
+import { Button } from "../../actions/ActionButton.tsx";
+import { FaultText } from "../../actions/FaultText.tsx";
 import { useValues } from "../../actions/useDraft.ts";
 import { useRun } from "../../actions/useRun.ts";
 import { fieldErrorsOf } from "../../actions/vm/create.ts";

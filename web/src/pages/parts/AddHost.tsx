@@ -1,5 +1,6 @@
 import { useState } from "react";
-import { Button, FaultText } from "../../actions/ActionButton.tsx";
+import { Button } from "../../actions/ActionButton.tsx";
+import { FaultText } from "../../actions/FaultText.tsx";
 import { createJoinToken } from "../../actions/host/host.ts";
 import { useRun } from "../../actions/useRun.ts";
 import { PORT_DEFAULT } from "../../api/gen/limits.ts";

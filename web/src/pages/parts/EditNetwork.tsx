@@ -5,6 +5,7 @@ import {
   fieldErrorsOf,
   hasLink,
   set,
+  setCall,
   setCommandOf,
 } from "../../actions/network/network.ts";
 import { useDraft } from "../../actions/useDraft.ts";
@@ -44,6 +45,7 @@ export function EditNetwork({ network, networks, onClose }: Properties) {
       verb="Save"
       isReady={isReady}
       command={isReady ? setCommandOf(network, changes) : []}
+      call={setCall(network, changes)}
       submit={meta => set(network, changes, meta)}
       onClose={onClose}
     >

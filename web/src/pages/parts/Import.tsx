@@ -1,5 +1,5 @@
 import { useEffect, useRef, useState } from "react";
-import { FaultText } from "../../actions/ActionButton.tsx";
+import { FaultText } from "../../actions/FaultText.tsx";
 import {
   commandOf,
   entryOf,
@@ -21,10 +21,12 @@ import { Command } from "../../ui/Command.tsx";
 import { Dialog } from "../../ui/Dialog.tsx";
 import { Choice, FileField, Fold, TextField } from "../../ui/Form.tsx";
 import { bytes } from "../../ui/format.ts";
+import { Strip } from "../../ui/Notice.tsx";
 import { Bar } from "../../ui/State.tsx";
 import { quoted } from "../../ui/shell.ts";
 import { BootFields } from "../vm/BootFields.tsx";
 import { Replicas } from "../volume/Replicas.tsx";
+import { useNameCheck } from "./useNameCheck.ts";
 
 export interface Progress {
   done: number;
@@ -72,7 +74,8 @@ export function Import({ kind, isKernel, onImported, onClose }: Properties) {
     : isImage
       ? forbidden("ImageService/Fetch", "operator", user)
       : forbidden("TemplateService/Fetch", "admin", user);
-  const isValid = Object.keys(fieldErrorsOf({ ...EMPTY, ...options })).length === 0;
+  const taken = useNameCheck(made, run.isBusy);
+  const isValid = !taken.error && Object.keys(fieldErrorsOf({ ...EMPTY, ...options })).length === 0;
   const isReady = Boolean(isValid && !why && !run.isBusy && made.name && (isFile ? file : address.trim()));
 
   const begin = async () => {
@@ -102,6 +105,7 @@ export function Import({ kind, isKernel, onImported, onClose }: Properties) {
   return (
     <Dialog
       title={isKernel ? "Import kernel or initrd" : isImage ? "Import ISO" : "Import image"}
+      isBusy={run.isBusy}
       onClose={onClose}
     >
       <form
@@ -150,7 +154,8 @@ export function Import({ kind, isKernel, onImported, onClose }: Properties) {
               />
             </>
           )}
-          <TextField label={`${NOUNS[kind]} name`} value={name} onChange={setName} />
+          <TextField label={`${NOUNS[kind]} name`} why={taken.error} value={name} onChange={setName} />
+          {taken.warning && <Strip kind="w">{taken.warning}</Strip>}
           {kind === "template" && (
             <TextField
               label="Login user"

@@ -1,5 +1,5 @@
 import { useEffect, useRef, useState } from "react";
-import { FaultText } from "../../actions/ActionButton.tsx";
+import { FaultText } from "../../actions/FaultText.tsx";
 import { useRun } from "../../actions/useRun.ts";
 import { type Appliance, commandOf, importAppliance, notesOf, open } from "../../actions/vm/appliance.ts";
 import { client } from "../../api/client.ts";
@@ -108,7 +108,7 @@ export default function ImportVm({ onClose }: { onClose: () => void }) {
     );
   }
   return (
-    <Dialog title="Import VMs" onClose={onClose}>
+    <Dialog title="Import VMs" isBusy={run.isBusy} onClose={onClose}>
       <form
         onSubmit={event => {
           event.preventDefault();

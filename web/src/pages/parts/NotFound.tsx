@@ -14,7 +14,7 @@ const GRACE_MS = 700;
 /** The page for a missing object. Its last events show who deleted it and when. */
 export function NotFound({ object, noun, list }: { object: string; noun: string; list: string }) {
   const events = useQuery(signal => client(EventService).list({ object, limit: 5 }, { signal }), [object]);
-  const found = events.value?.events ?? [];
+  const found = events.value?.events;
   const [isDue, setDue] = useState(false);
   useEffect(() => {
     const timer = setTimeout(() => setDue(true), GRACE_MS);
@@ -26,7 +26,11 @@ export function NotFound({ object, noun, list }: { object: string; noun: string;
       <h2>
         There is no {noun} named <Text>{objectOf(object).name}</Text>
       </h2>
-      {found.length > 0 ? <Events events={found} about={object} /> : <p>No events mention this name.</p>}
+      {found?.length === 0 ? (
+        <p>No events mention this name.</p>
+      ) : (
+        <Events events={found} fault={events.fault} about={object} />
+      )}
       <div className="acts" style={{ marginTop: 16 }}>
         <Link className="btn" to={list}>
           All {noun}s

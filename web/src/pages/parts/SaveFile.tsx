@@ -1,5 +1,5 @@
 import { type ReactNode, useEffect, useRef, useState } from "react";
-import { FaultText } from "../../actions/ActionButton.tsx";
+import { FaultText } from "../../actions/FaultText.tsx";
 import { canSave, type OnProgress } from "../../actions/saveFile.ts";
 import { useRun } from "../../actions/useRun.ts";
 import { Command } from "../../ui/Command.tsx";
@@ -39,7 +39,7 @@ export function SaveFile({ title, children, command, save, onClose }: Properties
     if (isSaved) onClose();
   };
   return (
-    <Dialog title={<Text>{title}</Text>} onClose={onClose}>
+    <Dialog title={<Text>{title}</Text>} isBusy={run.isBusy} onClose={onClose}>
       <div className="body">
         {children}
         {!canSave() && (

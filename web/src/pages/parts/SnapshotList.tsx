@@ -1,5 +1,6 @@
 import { Link } from "react-router";
-import { ActionButton, FaultText } from "../../actions/ActionButton.tsx";
+import { ActionButton } from "../../actions/ActionButton.tsx";
+import { FaultText } from "../../actions/FaultText.tsx";
 import { PromptButton } from "../../actions/PromptButton.tsx";
 import { cloneSnapshot, removeSnapshot, revert, takeSnapshot } from "../../actions/volume/volume.ts";
 import { client } from "../../api/client.ts";

@@ -1,4 +1,4 @@
-import { FaultText } from "../../actions/ActionButton.tsx";
+import { FaultText } from "../../actions/FaultText.tsx";
 import { client } from "../../api/client.ts";
 import { PoolService } from "../../api/gen/pool/v1/pool_pb.ts";
 import { useQuery } from "../../api/useQuery.ts";

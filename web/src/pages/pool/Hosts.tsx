@@ -6,7 +6,7 @@ import { start } from "../../actions/vm/vm.ts";
 import { client } from "../../api/client.ts";
 import { type HostVerdict, VmService } from "../../api/gen/pool/v1/pool_pb.ts";
 import type { Host, Migration, Vm } from "../../api/model.ts";
-import { hostPath, hostState, hostTone, isOffForMaintenance, vmPath } from "../../display.ts";
+import { canMigrate, hostPath, hostState, hostTone, isOffForMaintenance, vmPath } from "../../display.ts";
 import { useLive } from "../../live/index.ts";
 import { copiedPermille } from "../../migration/progress.ts";
 import { bytes, moment, percent } from "../../ui/format.ts";
@@ -119,7 +119,7 @@ function SelectedVm({ vm, onMove }: { vm: Vm; onMove: () => void }) {
         <Link className="btn" to={`/vms/${encodeURIComponent(vm.name)}/console`}>
           Console
         </Link>
-        {vm.state === "running" ? (
+        {canMigrate(vm) ? (
           <Button name="Migrate" call="MigrationService/Start" needs="operator" onClick={onMove} />
         ) : (
           !start.disabledReason(vm) && <ActionButton action={start} target={vm} />

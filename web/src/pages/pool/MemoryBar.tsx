@@ -2,6 +2,7 @@ import type { DragEvent, KeyboardEvent } from "react";
 import { memo, useState } from "react";
 import { Link } from "react-router";
 import type { Host, Vm } from "../../api/model.ts";
+import { canMigrate } from "../../display.ts";
 import { bytes } from "../../ui/format.ts";
 import { Text } from "../../ui/Text.tsx";
 
@@ -130,7 +131,7 @@ const EDGES_PX = 9;
 const fitsName = (vm: Vm, px: number): boolean => vm.name.length * LETTER_PX + EDGES_PX <= px;
 
 const dragging = (vm: Vm, move: string, onHold: (vm: Vm | undefined) => void) => ({
-  draggable: vm.state === "running" && !move,
+  draggable: canMigrate(vm) && !move,
   onDragStart: (event: DragEvent) => {
     event.dataTransfer.setData("text/plain", vm.name);
     event.dataTransfer.effectAllowed = "move";

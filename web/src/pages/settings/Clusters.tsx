@@ -1,5 +1,6 @@
-import { ActionButton, FaultText } from "../../actions/ActionButton.tsx";
+import { ActionButton } from "../../actions/ActionButton.tsx";
 import { DialogButton } from "../../actions/DialogButton.tsx";
+import { FaultText } from "../../actions/FaultText.tsx";
 import { FormDialog } from "../../actions/FormDialog.tsx";
 import { PromptButton } from "../../actions/PromptButton.tsx";
 import { addHost, addVm, CPU_PROFILES, commandOf, create, remove } from "../../actions/placement/cluster.ts";

@@ -1,6 +1,6 @@
 import { lazy, Suspense, useState } from "react";
-import { FaultText } from "../../actions/ActionButton.tsx";
 import { passwordCommandOf as commandOf, savePassword, saveTotp } from "../../actions/admin/user.ts";
+import { FaultText } from "../../actions/FaultText.tsx";
 import { useRun } from "../../actions/useRun.ts";
 import { PASSWORD_CHARS_MIN } from "../../api/gen/limits.ts";
 import type { User } from "../../api/gen/pool/v1/pool_pb.ts";
@@ -61,6 +61,13 @@ function SetPassword({ user, who, onClose }: { user: User; who: string; onClose:
               ? `${who || "You"} can no longer log in with a password, and the user's other sessions end. “poolctl web” still works with the certificate.`
               : "The password is valid on every host. The user's other sessions end."}
           </p>
+          {user.hasTotp && (
+            <p>
+              {isRemoved
+                ? "The second factor is removed with the password. To restore the login, set a new password afterwards."
+                : "The second factor is kept. To reset a lost second factor, remove the password, then set a new one."}
+            </p>
+          )}
           {user.hasPassword && <Check label="Remove the password" value={isRemoved} onChange={setRemoved} />}
           {me?.hasPassword && (
             <TextField

@@ -1,8 +1,9 @@
 import { useState } from "react";
-import { ActionButton, Button, FaultText } from "../../actions/ActionButton.tsx";
+import { ActionButton, Button } from "../../actions/ActionButton.tsx";
 import { backup } from "../../actions/admin/backup.ts";
 import { arm, disarm } from "../../actions/admin/pool.ts";
 import { commandOf, draftOf, fieldErrorsOf, set } from "../../actions/admin/poolSettings.ts";
+import { FaultText } from "../../actions/FaultText.tsx";
 import { CPU_PROFILES } from "../../actions/placement/cluster.ts";
 import { useDraft } from "../../actions/useDraft.ts";
 import { useRun } from "../../actions/useRun.ts";
@@ -11,7 +12,7 @@ import { useLive } from "../../live/index.ts";
 import { Command } from "../../ui/Command.tsx";
 import { Dialog } from "../../ui/Dialog.tsx";
 import { Select, TextField } from "../../ui/Form.tsx";
-import { bytes, duration, list, rate } from "../../ui/format.ts";
+import { bytes, duration, exactRate, list } from "../../ui/format.ts";
 import { quoted } from "../../ui/shell.ts";
 import { Text } from "../../ui/Text.tsx";
 import { Facts } from "../parts/Facts.tsx";
@@ -38,7 +39,7 @@ export function Pool() {
           [
             "Scrub",
             pool.scrubIntervalMs > 0n
-              ? `every ${duration(pool.scrubIntervalMs)}, at ${rate(pool.scrubBytesPerS)}`
+              ? `every ${duration(pool.scrubIntervalMs)}, at ${exactRate(pool.scrubBytesPerS)}`
               : "manual only",
           ],
           [

@@ -1,5 +1,6 @@
-import { ActionButton, FaultText } from "../../actions/ActionButton.tsx";
+import { ActionButton } from "../../actions/ActionButton.tsx";
 import type { Action } from "../../actions/action.ts";
+import { FaultText } from "../../actions/FaultText.tsx";
 import { client } from "../../api/client.ts";
 import { type Session, SessionService } from "../../api/gen/pool/v1/session_pb.ts";
 import { useQuery } from "../../api/useQuery.ts";

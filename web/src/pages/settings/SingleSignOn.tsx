@@ -1,9 +1,10 @@
 import { useState } from "react";
-import { ActionButton, FaultText } from "../../actions/ActionButton.tsx";
+import { ActionButton } from "../../actions/ActionButton.tsx";
 import { andThen } from "../../actions/action.ts";
 import type { GroupMapping } from "../../actions/admin/oidc.ts";
 import { commandOf, disable, draftOf, set } from "../../actions/admin/oidc.ts";
 import { DialogButton } from "../../actions/DialogButton.tsx";
+import { FaultText } from "../../actions/FaultText.tsx";
 import { FormDialog } from "../../actions/FormDialog.tsx";
 import { useDraft } from "../../actions/useDraft.ts";
 import { client } from "../../api/client.ts";
@@ -92,8 +93,9 @@ interface EditProperties {
 }
 
 function Edit({ spec, onDone, onClose }: EditProperties) {
-  const { draft, field } = useDraft(draftOf(spec), () => ({}));
-  const [groups, setGroups] = useState<readonly GroupMapping[]>(spec?.mappings ?? [NEW_MAPPING]);
+  const { draft, changes, field } = useDraft(draftOf(spec), () => ({}));
+  const [edited, setGroups] = useState<readonly GroupMapping[]>();
+  const groups = edited ?? spec?.mappings ?? [NEW_MAPPING];
   const isSameClient = spec?.issuer === draft.issuer && spec.clientId === draft.clientId;
   return (
     <FormDialog
@@ -101,7 +103,7 @@ function Edit({ spec, onDone, onClose }: EditProperties) {
       verb="Save"
       isReady={groups.length > 0}
       command={commandOf(draft, groups)}
-      submit={meta => set(draft, groups, meta).finally(onDone)}
+      submit={meta => set(changes, edited, meta).finally(onDone)}
       onClose={onClose}
     >
       <TextField

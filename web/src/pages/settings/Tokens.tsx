@@ -1,8 +1,9 @@
 import { useState } from "react";
-import { ActionButton, Button, FaultText } from "../../actions/ActionButton.tsx";
+import { ActionButton, Button } from "../../actions/ActionButton.tsx";
 import { andThen } from "../../actions/action.ts";
 import { saveToken } from "../../actions/admin/configuration.ts";
 import { createToken, revoke, timeError, tokenCommandOf } from "../../actions/admin/user.ts";
+import { FaultText } from "../../actions/FaultText.tsx";
 import { useRun } from "../../actions/useRun.ts";
 import { client } from "../../api/client.ts";
 import { UserService } from "../../api/gen/pool/v1/pool_pb.ts";

@@ -1,8 +1,9 @@
 import { useState } from "react";
-import { ActionButton, Button, FaultText } from "../../actions/ActionButton.tsx";
+import { ActionButton, Button } from "../../actions/ActionButton.tsx";
 import type { Rights } from "../../actions/admin/user.ts";
 import { commandOf, create, remove, replaceKey, roleCommandOf, setRole } from "../../actions/admin/user.ts";
 import { DialogButton } from "../../actions/DialogButton.tsx";
+import { FaultText } from "../../actions/FaultText.tsx";
 import { FormDialog } from "../../actions/FormDialog.tsx";
 import { useDraft } from "../../actions/useDraft.ts";
 import { client } from "../../api/client.ts";
@@ -84,6 +85,7 @@ function UserActions({ user }: { user: User }) {
 }
 
 function ChangeRole({ user, onClose }: { user: User; onClose: () => void }) {
+  const [before] = useState(user);
   const [rights, setRights] = useState<Rights>(user);
   return (
     <FormDialog
@@ -91,7 +93,7 @@ function ChangeRole({ user, onClose }: { user: User; onClose: () => void }) {
       verb="Change role"
       isReady
       command={roleCommandOf(user, rights)}
-      submit={meta => setRole(user, rights, meta)}
+      submit={meta => setRole(before, rights, meta)}
       onClose={onClose}
     >
       <RightsFields value={rights} onChange={setRights} />

@@ -1,6 +1,7 @@
 import { useState } from "react";
 import { Link } from "react-router";
-import { ActionButton, Button, FaultText } from "../../actions/ActionButton.tsx";
+import { ActionButton, Button } from "../../actions/ActionButton.tsx";
+import { FaultText } from "../../actions/FaultText.tsx";
 import { remove } from "../../actions/template/kernel.ts";
 import { useTitle } from "../../live/index.ts";
 import { bytes, count } from "../../ui/format.ts";

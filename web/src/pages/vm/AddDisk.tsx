@@ -1,7 +1,7 @@
 import { useEffect, useRef, useState } from "react";
 import { Button } from "../../actions/ActionButton.tsx";
 import { FormDialog } from "../../actions/FormDialog.tsx";
-import { addDisk, diskErrorOf, NEW_DISK, type NewDisk, whenAdded } from "../../actions/vm/devices.ts";
+import { addDisk, diskErrorOf, NEW_DISK, type NewDisk } from "../../actions/vm/devices.ts";
 import { whyNotFree } from "../../actions/volume/volume.ts";
 import type { Vm } from "../../api/model.ts";
 import { useLive } from "../../live/index.ts";
@@ -33,10 +33,11 @@ export function AddDisk({ vm }: { vm: Vm }) {
           verb={addDisk.name}
           isReady={!diskErrorOf(part)}
           command={diskErrorOf(part) ? [] : addDisk.command({ vm, part })}
+          call={addDisk.calls?.({ vm, part })[0]}
           submit={meta => addDisk.run({ vm, part }, meta)}
           onClose={() => setPart(undefined)}
         >
-          <p>The volume is attached as the VM's last disk.{whenAdded(vm, "")}</p>
+          <p>The volume is attached as the VM's last disk.</p>
           <div className="sizes" ref={fields}>
             <DiskFields label="Volume" disk={part} onChange={setPart} />
           </div>
@@ -56,7 +57,7 @@ export function DiskFields({
   onChange: (disk: NewDisk) => void;
 }) {
   const free = useLive(pool => pool.volumes)
-    .filter(volume => !whyNotFree(volume))
+    .filter(volume => !whyNotFree(volume) && volume.content !== "firmware" && volume.content !== "memory")
     .map(volume => volume.name);
   return (
     <>

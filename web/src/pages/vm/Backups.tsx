@@ -1,6 +1,7 @@
 import { Link } from "react-router";
-import { ActionButton, FaultText } from "../../actions/ActionButton.tsx";
+import { ActionButton } from "../../actions/ActionButton.tsx";
 import { backUp } from "../../actions/backup/repository.ts";
+import { FaultText } from "../../actions/FaultText.tsx";
 import type { Vm } from "../../api/model.ts";
 import { whyImporting } from "../../display.ts";
 import { Loading } from "../../ui/Notice.tsx";

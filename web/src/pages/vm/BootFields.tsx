@@ -7,7 +7,7 @@ type Field<Key> = (key: Key) => { value: string; onChange: (value: string) => vo
 
 /** The fields for direct kernel boot. `none` says what applies without an image. */
 export function BootFields({ field, none }: { field: Field<keyof BootDraft>; none: string }) {
-  const { cds } = useImages();
+  const { kernels } = useImages();
   const [kernel, initrd] = [field("kernel"), field("initrd")];
   const setKernel = (image: string) => {
     kernel.onChange(image);
@@ -18,12 +18,12 @@ export function BootFields({ field, none }: { field: Field<keyof BootDraft>; non
       <div className="sizes">
         <Select
           label="Kernel image"
-          options={optionsOf([...cds, kernel.value], none)}
+          options={optionsOf([...kernels, kernel.value], none)}
           value={kernel.value}
           onChange={setKernel}
         />
         {kernel.value && (
-          <Select label="Initrd image" options={optionsOf([...cds, initrd.value], "None")} {...initrd} />
+          <Select label="Initrd image" options={optionsOf([...kernels, initrd.value], "None")} {...initrd} />
         )}
       </div>
       <TextField

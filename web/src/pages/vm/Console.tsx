@@ -1,6 +1,7 @@
 import { Code, ConnectError } from "@connectrpc/connect";
 import { useEffect, useRef, useState } from "react";
-import { Button, FaultText } from "../../actions/ActionButton.tsx";
+import { Button } from "../../actions/ActionButton.tsx";
+import { FaultText } from "../../actions/FaultText.tsx";
 import { client } from "../../api/client.ts";
 import { type Fault, faultOf } from "../../api/errors.ts";
 import { ConsoleService } from "../../api/gen/pool/v1/pool_pb.ts";

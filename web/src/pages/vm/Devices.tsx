@@ -7,12 +7,10 @@ import { macErrorOf } from "../../actions/vm/create.ts";
 import {
   addNic,
   forceUnplug,
-  hasHotPlug,
   modelOf,
   removeDisk,
   removeNic,
   setDiskModel,
-  whenAdded,
 } from "../../actions/vm/devices.ts";
 import { resize } from "../../actions/volume/volume.ts";
 import { client } from "../../api/client.ts";
@@ -22,11 +20,15 @@ import { useQuery } from "../../api/useQuery.ts";
 import { whyImporting } from "../../display.ts";
 import { useVolume } from "../../live/index.ts";
 import { Select, TextField } from "../../ui/Form.tsx";
-import { bytes } from "../../ui/format.ts";
+import { exactBytes } from "../../ui/format.ts";
 import { Text } from "../../ui/Text.tsx";
 import { AddDisk } from "./AddDisk.tsx";
 import { EditNic } from "./EditNic.tsx";
 import { DISK_MODELS } from "./PcFields.tsx";
+import { isSameNic } from "./Pending.tsx";
+
+/** The keys of devices in `Vm.pending`. */
+type Kind = "disks" | "nics";
 
 /** Lists a VM's configured disks and NICs, and marks pending additions and removals. */
 export function Devices({ vm, onChange }: { vm: Vm; onChange: () => void }) {
@@ -35,21 +37,23 @@ export function Devices({ vm, onChange }: { vm: Vm; onChange: () => void }) {
   const disks = vm.spec?.disks ?? vm.disks;
   const nics = vm.spec?.nics ?? vm.nics;
   const oldDisks = vm.disks.filter(disk => !disks.includes(disk));
-  const oldNics = vm.nics.filter(nic => !nics.some(each => each.mac === nic.mac));
-  const later = (disk?: string) => (hasHotPlug(vm, disk) ? "hot-plug pending" : "added at the next boot");
-  const still = (disk?: string) =>
-    hasHotPlug(vm, disk) ? "removed, but still in use by the guest" : "removed at the next boot";
+  const oldNics = vm.nics.filter(nic => !nics.some(each => isSameNic(each, nic)));
+  const isOnGuest = (devices: Kind) => vm.pendingOnGuest.includes(devices);
+  const later = (devices: Kind) => (isOnGuest(devices) ? "hot-plug pending" : "added at the next boot");
+  const still = (devices: Kind) =>
+    isOnGuest(devices) ? "removed, but still in use by the guest" : "removed at the next boot";
+  const isHeld = (oldDisks.length > 0 && isOnGuest("disks")) || (oldNics.length > 0 && isOnGuest("nics"));
   return (
     <>
       <section>
         <h2>Disks</h2>
         <ul className="list" aria-label="Disks">
           {disks.map(disk => (
-            <Disk key={disk} vm={vm} disk={disk} note={vm.disks.includes(disk) ? "" : later(disk)} />
+            <Disk key={disk} vm={vm} disk={disk} note={vm.disks.includes(disk) ? "" : later("disks")} />
           ))}
           {oldDisks.map(disk => (
             <li key={disk}>
-              <Text>{disk}</Text> <span className="soft">{still(disk)}</span>
+              <Text>{disk}</Text> <span className="soft">{still("disks")}</span>
             </li>
           ))}
         </ul>
@@ -62,7 +66,9 @@ export function Devices({ vm, onChange }: { vm: Vm; onChange: () => void }) {
             <li key={nic.mac} className="entry">
               <span>
                 <Text>{nic.network}</Text> <span className="soft">{nic.mac}</span>
-                {!vm.nics.some(each => each.mac === nic.mac) && <span className="soft"> {later()}</span>}
+                {!vm.nics.some(each => isSameNic(each, nic)) && (
+                  <span className="soft"> {later("nics")}</span>
+                )}
               </span>
               <div className="acts">
                 <DialogButton name="Edit" call="VmService/Set" needs="operator">
@@ -73,10 +79,10 @@ export function Devices({ vm, onChange }: { vm: Vm; onChange: () => void }) {
             </li>
           ))}
           {oldNics.map(nic => (
-            <li key={nic.mac}>
+            <li key={`old ${nic.mac}`}>
               <Text>{nic.network}</Text>{" "}
               <span className="soft">
-                {nic.mac} {still()}
+                {nic.mac} {still("nics")}
               </span>
             </li>
           ))}
@@ -92,7 +98,7 @@ export function Devices({ vm, onChange }: { vm: Vm; onChange: () => void }) {
           </DialogButton>
         </div>
       </section>
-      {hasHotPlug(vm) && oldDisks.length + oldNics.length > 0 && !forceUnplug.disabledReason(vm) && (
+      {isHeld && !forceUnplug.disabledReason(vm) && (
         <section>
           <p className="soft" style={{ marginBottom: 12 }}>
             Release the removed devices in the guest, or reboot the VM.
@@ -107,13 +113,15 @@ export function Devices({ vm, onChange }: { vm: Vm; onChange: () => void }) {
 function Disk({ vm, disk, note }: { vm: Vm; disk: string; note: string }) {
   const volume = useVolume(disk);
   const model = modelOf(vm.spec?.pc, disk);
+  const running = vm.disks.includes(disk) ? modelOf(vm.pc, disk) : "";
+  const until = running && model && running !== model && `${running} until the next boot`;
   const target = { vm, part: disk };
   return (
     <li className="entry">
       <span>
         <Text>{disk}</Text>{" "}
         <span className="soft">
-          {[volume && bytes(volume.sizeBytes), model, note].filter(Boolean).join(", ")}
+          {[volume && exactBytes(volume.sizeBytes), model, until, note].filter(Boolean).join(", ")}
         </span>
       </span>
       <div className="acts">
@@ -138,10 +146,11 @@ function AddNic({ vm, networks, onClose }: { vm: Vm; networks: readonly string[]
       verb={addNic.name}
       isReady={!why}
       command={why ? [] : addNic.command({ vm, part })}
+      call={addNic.calls?.({ vm, part })[0]}
       submit={meta => addNic.run({ vm, part }, meta)}
       onClose={onClose}
     >
-      <p>IP addresses are assigned automatically.{whenAdded(vm)}</p>
+      <p>IP addresses are assigned automatically.</p>
       <div className="sizes">
         <Select
           label="Network"

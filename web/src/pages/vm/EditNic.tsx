@@ -8,9 +8,9 @@ import {
   isFixed,
   onOtherNetwork,
   set,
+  setCall,
 } from "../../actions/network/nic.ts";
 import { type Fields, useDraft } from "../../actions/useDraft.ts";
-import { whenAdded } from "../../actions/vm/devices.ts";
 import { client } from "../../api/client.ts";
 import { NetworkService, type Nic } from "../../api/gen/pool/v1/network_pb.ts";
 import type { Vm } from "../../api/model.ts";
@@ -55,6 +55,7 @@ export function EditNic({ vm, nic, onChange, onClose }: DialogProperties & { nic
       verb="Save"
       isReady={isReady}
       command={isReady ? commandOf(vm.name, nic.mac, changes) : []}
+      call={setCall(vm.name, nic.mac, changes)}
       submit={meta => set(vm.name, nic.mac, changes, meta).finally(onChange)}
       onClose={onClose}
     >
@@ -72,7 +73,7 @@ export function EditNic({ vm, nic, onChange, onClose }: DialogProperties & { nic
       </div>
       {(changes.net || changes.mac) && (
         <p className="strip w">
-          The NIC is replaced.{whenAdded(vm)}
+          The NIC is replaced.
           {changes.net && " Its IP addresses, aliases, forwards, VLANs and guard exemptions are reset."}
         </p>
       )}
@@ -89,9 +90,7 @@ function Options({ vm, nic, draft, field }: { vm: Vm; nic: Nic; draft: Draft; fi
     field("allow").onChange((isOn ? [...allowed, name] : allowed.filter(each => each !== name)).join(" "));
   return (
     <>
-      <p>
-        The IP address changes at the next boot, and the other options at once. Separate values with spaces.
-      </p>
+      <p>Separate values with spaces.</p>
       <div className="sizes">
         <Select
           label={LABELS.ip}

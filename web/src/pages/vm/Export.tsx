@@ -1,5 +1,6 @@
 import { useState } from "react";
-import { Button, FaultText } from "../../actions/ActionButton.tsx";
+import { Button } from "../../actions/ActionButton.tsx";
+import { FaultText } from "../../actions/FaultText.tsx";
 import { commandOf, describe, disabledReason, type Exported, save } from "../../actions/vm/export.ts";
 import type { Vm, VmSnapshot } from "../../api/model.ts";
 import { useQuery } from "../../api/useQuery.ts";

@@ -1,5 +1,6 @@
 import { useState } from "react";
-import { Button, FaultText } from "../../actions/ActionButton.tsx";
+import { Button } from "../../actions/ActionButton.tsx";
+import { FaultText } from "../../actions/FaultText.tsx";
 import { useRun } from "../../actions/useRun.ts";
 import { addLogin, commandOf, type GuestLogin as Draft, fieldErrorOf } from "../../actions/vm/guest.ts";
 import type { Vm } from "../../api/model.ts";

@@ -1,7 +1,7 @@
 import { useState } from "react";
 import { Link } from "react-router";
-import { FaultText } from "../../actions/ActionButton.tsx";
 import { DialogButton } from "../../actions/DialogButton.tsx";
+import { FaultText } from "../../actions/FaultText.tsx";
 import { FormDialog } from "../../actions/FormDialog.tsx";
 import { attach, attachCommandOf } from "../../actions/network/firewall.ts";
 import { type Draft, draftOf, isFixed } from "../../actions/network/nic.ts";
@@ -18,6 +18,7 @@ import { Records } from "../../ui/Records.tsx";
 import { Lines, Text } from "../../ui/Text.tsx";
 import { Facts } from "../parts/Facts.tsx";
 import { type DialogProperties, EditNic, LABELS } from "./EditNic.tsx";
+import { isSameNic, Pending } from "./Pending.tsx";
 
 /** A VM's rule sets, and the options and counters of its NICs. */
 export default function Network({ vm: { name, state } }: { vm: Vm }) {
@@ -34,6 +35,7 @@ export default function Network({ vm: { name, state } }: { vm: Vm }) {
   return (
     <>
       <FaultText fault={fault} />
+      <Pending vm={vm} />
       <section>
         <div className="row title">
           <h2>Firewall</h2>
@@ -51,7 +53,7 @@ export default function Network({ vm: { name, state } }: { vm: Vm }) {
       </section>
       {nics.length === 0 && <p className="soft">No NICs. Add one on the Settings tab.</p>}
       {nics.map(nic => {
-        const present = vm.nics.find(each => each.mac === nic.mac);
+        const present = vm.nics.find(each => isSameNic(each, nic));
         return (
           <section key={nic.mac}>
             <div className="row title">
@@ -62,6 +64,7 @@ export default function Network({ vm: { name, state } }: { vm: Vm }) {
                 {close => <EditNic vm={vm} nic={nic} onChange={again} onClose={close} />}
               </DialogButton>
             </div>
+            {!present && <p className="soft">The guest does not have this NIC yet.</p>}
             <NicFacts nic={nic} present={present ?? nic} />
             {present?.filter && <Drops filter={present.filter} />}
           </section>
@@ -110,7 +113,7 @@ const Drops = ({ filter }: { filter: NicFilterStats }) => (
 
 function Attach({ vm, onChange, onClose }: DialogProperties) {
   const { value, fault } = useQuery(signal => client(FirewallService).list({}, { signal }), []);
-  const before = vm.spec?.firewall?.names.join(" ") ?? "";
+  const [before] = useState(vm.spec?.firewall?.names.join(" ") ?? "");
   const [names, setNames] = useState(before);
   return (
     <FormDialog
@@ -118,7 +121,7 @@ function Attach({ vm, onChange, onClose }: DialogProperties) {
       verb="Save"
       isReady={names !== before}
       command={attachCommandOf(vm.name, names)}
-      submit={meta => attach(vm.name, names, meta).finally(onChange)}
+      submit={meta => attach(vm.name, before, names, meta).finally(onChange)}
       onClose={onClose}
     >
       <p>

@@ -1,23 +1,14 @@
 import { lazy, Suspense, useEffect } from "react";
 import { Link } from "react-router";
-import { hasHotPlug } from "../../actions/vm/devices.ts";
 import { machineOf } from "../../actions/vm/pc.ts";
 import { client } from "../../api/client.ts";
 import { EventService, type VmGuest, type VmSeed, VmService } from "../../api/gen/pool/v1/pool_pb.ts";
 import type { Vm } from "../../api/model.ts";
 import { useQuery } from "../../api/useQuery.ts";
-import {
-  activityPath,
-  addressOf,
-  hostPath,
-  reasonsOf,
-  settingLabel,
-  volumePath,
-  volumeTone,
-} from "../../display.ts";
+import { activityPath, addressOf, hostPath, reasonsOf, volumePath, volumeTone } from "../../display.ts";
 import { useLive, useMetrics } from "../../live/index.ts";
 import { Command } from "../../ui/Command.tsx";
-import { bytes, moment, percent, rate } from "../../ui/format.ts";
+import { exactBytes, moment, percent, rate } from "../../ui/format.ts";
 import { Glyph, State } from "../../ui/State.tsx";
 import { Text } from "../../ui/Text.tsx";
 import { Events } from "../parts/Events.tsx";
@@ -25,6 +16,7 @@ import { Facts } from "../parts/Facts.tsx";
 import { History } from "../parts/History.tsx";
 import { AddDisk } from "./AddDisk.tsx";
 import { GuestLogin } from "./GuestLogin.tsx";
+import { Pending } from "./Pending.tsx";
 import { WarmImport } from "./WarmImport.tsx";
 
 const Container = lazy(() => import("../container/Container.tsx"));
@@ -59,14 +51,7 @@ export function Overview({ vm }: { vm: Vm }) {
   return (
     <>
       <Login vm={vm} user={shown.value?.spec?.seed?.user ?? ""} seed={shown.value?.spec?.seed} />
-      {vm.pending.length > 0 && (
-        <p className="strip n">
-          {hasHotPlug(shown.value ?? vm)
-            ? "Pending until the guest accepts them or reboots: "
-            : "Pending until the next boot: "}
-          {vm.pending.map(settingLabel).join(", ")}.
-        </p>
-      )}
+      <Pending vm={vm} />
       <Suspense>{container && <Container vm={vm} spec={container} />}</Suspense>
       {vm.warmImport ? (
         <WarmImport vm={vm} from={vm.warmImport} />
@@ -127,7 +112,7 @@ export function Overview({ vm }: { vm: Vm }) {
               <h2>Recent events</h2>
               <Link to={activityPath(object)}>View all events</Link>
             </div>
-            <Events events={events.value?.events ?? []} about={object} />
+            <Events events={events.value?.events} fault={events.fault} about={object} />
           </section>
         </div>
       </div>
@@ -188,7 +173,7 @@ function Summary({ vm }: { vm: Vm }) {
         ["Host", vm.host && <Link to={hostPath(vm.host)}>{vm.host}</Link>],
         ["Machine", vm.pc && <Text key="machine">{machineOf(vm.pc)}</Text>],
         ["vCPUs", `${vm.vcpus}${figures ? `, ${percent(figures.cpuPermille)} busy` : ""}`],
-        ["Memory", bytes(vm.memoryBytes)],
+        ["Memory", exactBytes(vm.memoryBytes)],
         [
           "Disks",
           figures && `reads ${rate(figures.diskReadBytesPerS)}, writes ${rate(figures.diskWrittenBytesPerS)}`,
@@ -226,7 +211,7 @@ function Disks({ vm, wanted }: { vm: Vm; wanted: readonly string[] }) {
               <span>
                 {!vm.disks.includes(name) && <span className="soft">not attached yet </span>}
                 <State tone={volumeTone(volume)}>{volume.health}</State>{" "}
-                <span className="soft">{bytes(volume.sizeBytes)}</span>
+                <span className="soft">{exactBytes(volume.sizeBytes)}</span>
               </span>
             )}
           </li>

@@ -1,6 +1,7 @@
 import RFB from "@novnc/novnc";
 import { type RefObject, useEffect, useRef, useState } from "react";
-import { ActionButton, Button, FaultText } from "../../actions/ActionButton.tsx";
+import { ActionButton, Button } from "../../actions/ActionButton.tsx";
+import { FaultText } from "../../actions/FaultText.tsx";
 import { startWithScreen } from "../../actions/vm/pc.ts";
 import { type Fault, faultOf } from "../../api/errors.ts";
 import type { Vm } from "../../api/model.ts";

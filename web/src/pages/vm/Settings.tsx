@@ -1,7 +1,10 @@
-import { Button, FaultText } from "../../actions/ActionButton.tsx";
+import { Button } from "../../actions/ActionButton.tsx";
+import { Consequences } from "../../actions/Consequences.tsx";
+import { FaultText } from "../../actions/FaultText.tsx";
 import { useDraft } from "../../actions/useDraft.ts";
+import { useDryRun } from "../../actions/useDryRun.ts";
 import { useRun } from "../../actions/useRun.ts";
-import { commandOf, draftOf, effectOf, fieldErrorsOf, set } from "../../actions/vm/settings.ts";
+import { commandOf, draftOf, fieldErrorsOf, set, setCall } from "../../actions/vm/settings.ts";
 import { client } from "../../api/client.ts";
 import { MEMORY_GROWTH_MAX, STOP_TIMEOUT_S_DEFAULT, VM_RULES } from "../../api/gen/limits.ts";
 import { VmService } from "../../api/gen/pool/v1/pool_pb.ts";
@@ -10,12 +13,14 @@ import { useQuery } from "../../api/useQuery.ts";
 import { useLive } from "../../live/index.ts";
 import { Command } from "../../ui/Command.tsx";
 import { Fold, Select, TextField } from "../../ui/Form.tsx";
+import { exactBytes } from "../../ui/format.ts";
 import { Loading } from "../../ui/Notice.tsx";
 import { quoted } from "../../ui/shell.ts";
 import { BootFields, CpuFields } from "./BootFields.tsx";
 import { Cdroms } from "./Cdroms.tsx";
 import { Devices } from "./Devices.tsx";
 import { GUEST_SYSTEMS, PcFields } from "./PcFields.tsx";
+import { Pending, pendingNote } from "./Pending.tsx";
 
 export default function Settings({ vm }: { vm: Vm }) {
   // The live row has no `spec`, so reload the VM after each of its events.
@@ -29,9 +34,10 @@ export default function Settings({ vm }: { vm: Vm }) {
       vm.state,
       vm.memoryBytes,
       vm.pending,
+      vm.pendingOnGuest,
       vm.pc,
       vm.disks,
-      vm.nics.map(nic => nic.mac),
+      vm.nics.map(nic => [nic.mac, nic.network]),
       newest,
     ],
   );
@@ -72,8 +78,11 @@ function Form({ vm, onSaved }: { vm: Vm; onSaved: () => void }) {
   }));
   const { changes, fieldErrors, isChanged, field } = form;
   const run = useRun();
+  const dryRun = useDryRun(form.isReady ? [[setCall(vm.name, changes)]] : [], run);
+  const pending = (setting: string, running: string | number) =>
+    pendingNote(vm, setting) && `${pendingNote(vm, setting)}. The guest has ${running}.`;
   const save = async () => {
-    if (!form.isReady) return;
+    if (!form.isReady || !(await dryRun.approve())) return;
     if (!(await run.run(meta => set(vm.name, changes, meta)))) return;
     form.undo();
     onSaved();
@@ -86,11 +95,18 @@ function Form({ vm, onSaved }: { vm: Vm; onSaved: () => void }) {
         void save();
       }}
     >
-      {effectOf(vm) && <p className="soft">{effectOf(vm)}</p>}
+      <Pending vm={vm} />
+      {vm.host && (
+        <p className="soft">Changes apply immediately, unless a note above “Save” says otherwise.</p>
+      )}
       <TextField label="VM name" {...field("name")} />
       <div className="sizes">
-        <TextField label="vCPUs" inputMode="numeric" {...field("vcpus")} />
-        <TextField label="Memory size" {...field("memory")} />
+        <TextField label="vCPUs" inputMode="numeric" hint={pending("vcpus", vm.vcpus)} {...field("vcpus")} />
+        <TextField
+          label="Memory size"
+          hint={pending("memory_bytes", exactBytes(vm.memoryBytes))}
+          {...field("memory")}
+        />
       </div>
       <TextField
         label="Maximum memory"
@@ -139,6 +155,7 @@ function Form({ vm, onSaved }: { vm: Vm; onSaved: () => void }) {
         <CpuFields field={field} />
         <BootFields field={field} none="The kernel on the disk" />
       </Fold>
+      <Consequences dryRun={dryRun} fault={run.fault} />
       {isChanged && <Command line={quoted(["poolctl", ...commandOf(vm.name, changes)])} />}
       <FaultText fault={run.fault} />
       <div className="acts">
@@ -147,7 +164,11 @@ function Form({ vm, onSaved }: { vm: Vm; onSaved: () => void }) {
           call="VmService/Set"
           needs="operator"
           kind="main"
-          why={isChanged ? (Object.values(fieldErrors)[0] ?? "") : "No changes to save"}
+          why={
+            isChanged
+              ? (Object.values(fieldErrors)[0] ?? (dryRun.isRefused ? "The pool refuses these changes" : ""))
+              : "No changes to save"
+          }
           isBusy={run.isBusy}
           onClick={() => void save()}
         />

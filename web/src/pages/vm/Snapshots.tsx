@@ -1,9 +1,9 @@
 import { useState } from "react";
 import { Link } from "react-router";
-import { ActionButton, Button, Confirm, FaultText } from "../../actions/ActionButton.tsx";
+import { ActionButton, Button, Confirm } from "../../actions/ActionButton.tsx";
 import type { Meta } from "../../actions/action.ts";
+import { FaultText } from "../../actions/FaultText.tsx";
 import { FormDialog } from "../../actions/FormDialog.tsx";
-import { whyProtected } from "../../actions/metadata/metadata.ts";
 import { PromptButton } from "../../actions/PromptButton.tsx";
 import { useRun } from "../../actions/useRun.ts";
 import {
@@ -111,13 +111,9 @@ function Revert({ vm, snapshot, onDone }: SnapshotTarget & { onDone: () => void 
   const [before, setBefore] = useState<Vm>();
   const [isRestarted, setRestarted] = useState(false);
   const run = useRun();
-  // The server would refuse a protected disk only after the VM has been forced off.
-  const guarded = useLive(pool =>
-    vm.disks.map(disk => pool.volumeByName.get(disk)).find(disk => disk?.protected),
-  );
   const target = { vm, snapshot, isRestarted };
   const shown = run.isBusy && before ? { ...target, vm: before } : target;
-  const why = revert.disabledReason(target) || (guarded ? whyProtected(guarded) : "");
+  const why = revert.disabledReason(target);
   const open = () => {
     setRestarted(vm.host !== "");
     setBefore(vm);
@@ -144,6 +140,7 @@ function Revert({ vm, snapshot, onDone }: SnapshotTarget & { onDone: () => void 
           isDestructive
           run={run}
           commands={revertCommandsOf(shown)}
+          trial={[revert.calls(shown)]}
           onYes={submit}
           onClose={() => setBefore(undefined)}
         >

@@ -1,5 +1,6 @@
 import { useState } from "react";
-import { ActionButton, Button, FaultText } from "../../actions/ActionButton.tsx";
+import { ActionButton, Button } from "../../actions/ActionButton.tsx";
+import { FaultText } from "../../actions/FaultText.tsx";
 import { useRun } from "../../actions/useRun.ts";
 import { commandOf, disabledReason, fieldErrorOf, serve, stop } from "../../actions/volume/nbd.ts";
 import type { Volume } from "../../api/model.ts";

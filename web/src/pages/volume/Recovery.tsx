@@ -1,5 +1,6 @@
 import { useState } from "react";
-import { ActionButton, Button, FaultText } from "../../actions/ActionButton.tsx";
+import { ActionButton, Button } from "../../actions/ActionButton.tsx";
+import { FaultText } from "../../actions/FaultText.tsx";
 import { recover } from "../../actions/volume/recovery.ts";
 import { client } from "../../api/client.ts";
 import { RecoveryService } from "../../api/gen/pool/v1/recovery_pb.ts";

@@ -1,5 +1,6 @@
 import { useState } from "react";
-import { Button, FaultText } from "../../actions/ActionButton.tsx";
+import { Button } from "../../actions/ActionButton.tsx";
+import { FaultText } from "../../actions/FaultText.tsx";
 import { useDraft } from "../../actions/useDraft.ts";
 import { useRun } from "../../actions/useRun.ts";
 import { commandOf, draftOf, fieldErrorsOf, set } from "../../actions/volume/volumeSettings.ts";

@@ -1,5 +1,6 @@
-import { ActionButton, FaultText } from "../../actions/ActionButton.tsx";
+import { ActionButton } from "../../actions/ActionButton.tsx";
 import type { Meta } from "../../actions/action.ts";
+import { FaultText } from "../../actions/FaultText.tsx";
 import { PromptButton } from "../../actions/PromptButton.tsx";
 import { nameOf, remove, restore } from "../../actions/volume/recovery.ts";
 import { client } from "../../api/client.ts";
