@@ -187,3 +187,11 @@ test("a silence for a missing object has a warning", async context => {
   await submit();
   await sees("There is no vm blgo.");
 });
+
+test("the password dialog says how to reset a lost second factor", async context => {
+  const { page, field, sees } = await at(context, "/settings/users?pool=healthy");
+  await page.getByRole("row", { name: /^ops/ }).getByRole("button", { name: "Change password" }).click();
+  await sees("To reset a lost second factor, remove the password");
+  await field("Remove the password").check();
+  await sees("The second factor is removed with the password.");
+});

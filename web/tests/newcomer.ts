@@ -52,6 +52,7 @@ export class Newcomer {
   async restore(name: string): Promise<void> {
     await this.#click(this.#labelled(".*\\d:\\d\\d", this.#page.getByRole("row").filter({ hasText: name })));
     await this.#click(this.#labelled("Restore"));
+    await this.#page.getByRole("list", { name: "Consequences" }).waitFor();
     await this.#click(this.#labelled("Restore", this.#page.getByRole("dialog")));
     await this.#page.getByRole("heading", { name: `Restored ${name}` }).waitFor();
   }

@@ -64,7 +64,7 @@ describe.runIf(ADDRESS)("a pool of three hosts", () => {
     await page.getByRole("heading", { name: "1 VM remains on h1" }).waitFor();
     await page.getByRole("listitem").filter({ hasText: "dns" }).getByText("downtime").waitFor();
     await page.getByRole("button", { name: "Uncordon" }).click();
-    await page.getByRole("heading", { name: "Drain h1?" }).waitFor();
+    await page.getByText("Up and accepting VMs.").waitFor();
   });
 
   test("takes a drained host out of maintenance from the host page", async () => {

@@ -25,7 +25,7 @@ export function serveUsers(router: ConnectRouter, world: World, scene: Scene): v
         ? { name: "shop", role: "operator", selector: "team=shop" }
         : { name: "ann", role: "admin", hasPassword: true },
   );
-  const ops = create(UserSchema, { name: "ops", role: "operator" });
+  const ops = create(UserSchema, { name: "ops", role: "operator", hasPassword: true, hasTotp: true });
   const users = new Map([me, ops].map(user => [user.name, user] as const));
   const expiresMs = BigInt(Date.now() + MONTH_MS);
   const first = { id: 9n, user: "ops", role: "viewer", state: "valid", expiresMs };
