@@ -83,9 +83,9 @@ export function consequences(): void {
       { network: "inner", vm: "blog", protocol: "tcp", ports: "8080", guestPort: "80" },
       meta(),
     );
-    const rows = summarize((await client(EventService).list({ object: "vm blog" })).events);
+    const rows = summarize((await client(EventService).list({ object: "vm blog", limit: 20 })).events);
     const changes = rows.filter(row => row.event.changes.length > 0);
-    expect(changes.flatMap(row => row.event.changes).join("\n")).toMatch(/8080.*vcpus: 1 → 2/s);
+    expect(changes.flatMap(row => row.event.changes).join("\n")).toMatch(/→ .*tcp\/8080.*vcpus: 1 → 2/s);
     for (const { rest } of changes) expect(rest).toContain("by admin");
   });
 

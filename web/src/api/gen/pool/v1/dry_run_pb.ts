@@ -40,7 +40,7 @@ export const DryRunRequestSchema: GenMessage<DryRunRequest> = /*@__PURE__*/
  */
 export type DryRunCall = Message<"pool.v1.DryRunCall"> & {
   /**
-   * A method that deletes, replaces or sets something, such as "VmService/Delete". docs/api.md lists them.
+   * A method that deletes, replaces or sets something, such as "VmService/Delete". proto/src/dry_run.rs lists them.
    *
    * @generated from field: string method = 1;
    */
