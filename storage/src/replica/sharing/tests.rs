@@ -74,7 +74,8 @@ fn only_blocks_that_the_owner_has_sent_show_through_whatever_their_order() {
     store.write(RELATIVE, 0, 40, Some(9));
     let sent = |block| (block < 20 || block == 30 || block == 31).then_some(if block == 5 { 8 } else { 7 });
     for _ in 0..3 {
-        assert_eq!((content(&store), used_blocks(&store)), ((0..40).map(sent).collect(), 2));
+        // The clone has 2 blocks of its own, and alone keeps the 40 that its relative has overwritten.
+        assert_eq!((content(&store), used_blocks(&store)), ((0..40).map(sent).collect(), 42));
         assert_eq!(store.read(RELATIVE, 3), Some(9));
         store.reopen();
         store.settle();

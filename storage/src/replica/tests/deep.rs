@@ -197,6 +197,32 @@ fn what_two_clones_keep_of_a_deleted_volume_counts_for_the_older_one() {
 }
 
 #[test]
+fn blocks_that_an_origin_has_overwritten_count_for_the_clone_that_keeps_them() {
+    let (mut store, clone) = (Store::new(), VolumeId(7));
+    store.write(VOLUME, 0, 8, Some(1));
+    let at = store.operate(VOLUME, snapshot(5));
+    store.operate(clone, VolumeOp::Clone { origin: VOLUME, snapshot: SnapshotId(5), at });
+    // Three blocks are overwritten, and two are new.
+    store.write(VOLUME, 5, 5, Some(2));
+    let used = |store: &Store| {
+        Vec::from_iter(
+            store.engine.reader().used_bytes().into_values().map(|bytes| bytes / BLOCK_BYTES as u64),
+        )
+    };
+    assert_eq!(used(&store), [13, 0], "the snapshot needs them too");
+    store.operate(VOLUME, delete(5));
+    settle(&mut store);
+    assert_eq!(used(&store), [10, 3]);
+    store.operate(VOLUME, snapshot(6));
+    store.write(VOLUME, 0, 2, Some(3));
+    assert_eq!(used(&store), [12, 3], "the new snapshot still reads what was overwritten after it");
+    store.operate(VOLUME, delete(6));
+    settle(&mut store);
+    store.write(VOLUME, 2, 1, Some(4));
+    assert_eq!(used(&store), [10, 6]);
+}
+
+#[test]
 fn a_damaged_merged_map_is_made_anew_and_no_replica_is_lost() {
     let mut store = Store::on(RamDisk::with_segments(1024));
     let (last, content) = generations(&mut store, 20);

@@ -2,7 +2,10 @@
 //!
 //! A layer is charged to the volume that wrote it, as long as that volume or one of its snapshots needs it. After that
 //! it is charged to the oldest clone that needs it, so deleting an origin reveals how much the clone retains. Each
-//! block is counted once, and for the same volume on every host.
+//! block is counted once, and for the same volume on every host. Blocks that only clones can still read are
+//! [found by a scan](overwritten), and charged to the oldest of them.
+
+mod overwritten;
 
 use super::catalog::Catalog;
 use super::read::reader::Reader;
@@ -43,6 +46,13 @@ impl Reader {
         for (id, blocks) in &mut used {
             *blocks =
                 self.change_after_yield(|catalog| catalog.own_blocks(*id, &mut counted, &mut inherited));
+        }
+        let shared = self.look(|catalog| catalog.shared_layers(&inherited));
+        for (layer, blocks) in shared.iter().zip(self.overwritten_blocks(&shared)) {
+            let of_origin = used.entry(layer.origin).or_default();
+            let moved = blocks.min(*of_origin);
+            *of_origin -= moved;
+            *used.entry(layer.clone).or_default() += moved;
         }
         self.look(|catalog| {
             for (id, top) in inherited {
