@@ -12,6 +12,9 @@ pub const BROADCAST: MacAddress = MacAddress([0xff; 6]);
 pub const TYPE_IPV4: u16 = 0x0800;
 pub const TYPE_ARP: u16 = 0x0806;
 pub const TYPE_RARP: u16 = 0x8035;
+
+/// The operation of a RARP request.
+pub const REVERSE_REQUEST: u16 = 3;
 pub const TYPE_IPV6: u16 = 0x86dd;
 pub const TYPE_VLAN: u16 = 0x8100;
 
@@ -81,7 +84,6 @@ fn arp_frame(kind: u16, operation: u16, mac: MacAddress, ip: Ipv4Addr) -> Vec<u8
 /// Builds the frames that announce a NIC's new location to switches: a RARP request, which no host answers (as in
 /// QEMU), and a gratuitous ARP request if the IP address is known.
 pub fn announcements(mac: MacAddress, ip: Option<Ipv4Addr>) -> Vec<Vec<u8>> {
-    const REVERSE_REQUEST: u16 = 3;
     const REQUEST: u16 = 1;
     let reverse = arp_frame(TYPE_RARP, REVERSE_REQUEST, mac, Ipv4Addr::UNSPECIFIED);
     let gratuitous = ip.map(|ip| arp_frame(TYPE_ARP, REQUEST, mac, ip));

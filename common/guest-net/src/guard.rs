@@ -12,8 +12,8 @@
 
 use crate::drops::Reason;
 use crate::frame::{
-    ETHERNET_BYTES, PROTOCOL_ICMPV6, PROTOCOL_UDP, TYPE_ARP, TYPE_IPV4, TYPE_IPV6, ipv4_at, ipv6_at, mac_at,
-    u16_at, udp_of, vlan_of,
+    ETHERNET_BYTES, PROTOCOL_ICMPV6, PROTOCOL_UDP, REVERSE_REQUEST, TYPE_ARP, TYPE_IPV4, TYPE_IPV6,
+    TYPE_RARP, ipv4_at, ipv6_at, mac_at, u16_at, udp_of, vlan_of,
 };
 use std::net::Ipv4Addr;
 use types::MacAddress;
@@ -119,6 +119,12 @@ fn ethernet(mut frame: &[u8], mut identity: Identity, options: &NicOptions) -> O
         TYPE_ARP => arp(packet, identity, options),
         TYPE_IPV4 => ipv4(packet, identity, options),
         TYPE_IPV6 => ipv6(packet, identity, options),
+        // QEMU announces a NIC with such a request, which claims no IP address.
+        TYPE_RARP
+            if u16_at(packet, 6) == Some(REVERSE_REQUEST) && mac_at(packet, 8) == Some(identity.mac) =>
+        {
+            Some(Verdict::Pass)
+        }
         _ => Some(Verdict::Drop(Reason::EtherType)),
     }
 }
@@ -333,6 +339,7 @@ mod tests {
         assert_eq!(judge(&udp(MAC, OTHER_IP, (7, 7)), FREE), Verdict::Pass);
         let arp = &announcements(MAC, Some(IP))[1];
         assert_eq!(judge(arp, MANAGED), Verdict::Pass);
+        assert_eq!(judge(&announcements(MAC, None)[0], MANAGED), Verdict::Pass);
         let mut link_local = [0; 16];
         link_local[..2].copy_from_slice(&[0xfe, 0x80]);
         assert_eq!(judge(&ipv6(link_local, 6, &[0; 20]), MANAGED), Verdict::Pass);
