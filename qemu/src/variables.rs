@@ -57,17 +57,26 @@ fn parse(store: &[u8]) -> Option<(Vec<Variable>, Range<usize>)> {
     Some((variables, free))
 }
 
+fn size_at(store: &[u8], at: usize) -> Option<usize> {
+    Some(u32::from_le_bytes(*store.get(at..)?.first_chunk()?) as usize)
+}
+
+/// Returns the part of a store that its headers declare for variables.
+fn variable_space(store: &[u8]) -> Option<Range<usize>> {
+    let start = size_at(store, VOLUME_HEADER_LENGTH_AT)? & 0xffff;
+    store.get(start..)?.strip_prefix(&AUTHENTICATED_STORE)?;
+    Some(start + STORE_HEADER_BYTES..start + size_at(store, start + STORE_SIZE_AT)?)
+}
+
 /// Returns the variables of all vendors and the free space.
 fn parse_all(store: &[u8]) -> Option<(Vec<Variable>, Range<usize>)> {
-    let size_at = |at: usize| Some(u32::from_le_bytes(*store.get(at..)?.first_chunk()?) as usize);
-    let start = size_at(VOLUME_HEADER_LENGTH_AT)? & 0xffff;
-    store.get(start..)?.strip_prefix(&AUTHENTICATED_STORE)?;
-    let store = store.get(..start + size_at(start + STORE_SIZE_AT)?)?;
-    let (mut variables, mut offset) = (Vec::new(), start + STORE_HEADER_BYTES);
+    let space = variable_space(store)?;
+    let store = store.get(..space.end)?;
+    let (mut variables, mut offset) = (Vec::new(), space.start);
     while let Some(header) = store.get(offset..offset + HEADER_BYTES).filter(|it| it.starts_with(&START)) {
         let (name, rest) =
-            store[offset + HEADER_BYTES..].split_at_checked(size_at(offset + NAME_SIZE_AT)?)?;
-        let data = rest.get(..size_at(offset + DATA_SIZE_AT)?)?;
+            store[offset + HEADER_BYTES..].split_at_checked(size_at(store, offset + NAME_SIZE_AT)?)?;
+        let data = rest.get(..size_at(store, offset + DATA_SIZE_AT)?)?;
         if [ADDED, IN_TRANSITION].contains(&header[STATE_AT]) {
             variables.push(Variable {
                 offset,
@@ -130,7 +139,7 @@ pub fn copy_boot_entries(from: &[u8], to: &mut [u8]) -> Option<()> {
 /// guest that has deleted one of these variables does not get it back.
 #[must_use]
 pub fn with_certificates(store: &[u8], template: &[u8]) -> Option<Vec<u8>> {
-    let ((mut variables, free), (offered, _)) = (parse_all(store)?, parse_all(template)?);
+    let ((mut variables, _), (offered, _)) = (parse_all(store)?, parse_all(template)?);
     let (mut store, mut has_changed) = (store.to_vec(), false);
     for (name, vendor) in [("KEK", GLOBAL), ("db", SECURITY_DATABASE)] {
         let is_it = |it: &Variable| it.name == utf16(name) && it.header[VENDOR_AT..] == vendor;
@@ -141,16 +150,33 @@ pub fn with_certificates(store: &[u8], template: &[u8]) -> Option<Vec<u8>> {
     }
     if has_changed {
         // Rewriting all variables reclaims the space of deleted ones, which OVMF does only when the store is full.
-        let (space, mut records) = (store.get_mut(variables.first()?.offset..free.end)?, Vec::new());
-        for Variable { mut header, name, data, .. } in variables {
-            header[DATA_SIZE_AT..VENDOR_AT].copy_from_slice(&u32::try_from(data.len()).ok()?.to_le_bytes());
-            records.extend([header, name, data].concat());
-            records.resize(records.len().next_multiple_of(4), 0xff);
-        }
-        space.fill(0xff);
-        space.get_mut(..records.len())?.copy_from_slice(&records);
+        replace_all(&mut store, variables)?;
     }
     Some(store)
+}
+
+/// Returns a store of the size of `template` with exactly the variables of `store`, or `None` if one is invalid or they
+/// don't fit.
+#[must_use]
+pub fn resized(store: &[u8], template: &[u8]) -> Option<Vec<u8>> {
+    let mut resized = template.to_vec();
+    replace_all(&mut resized, parse_all(store)?.0)?;
+    Some(resized)
+}
+
+/// Makes these the only variables of a store.
+fn replace_all(store: &mut [u8], variables: Vec<Variable>) -> Option<()> {
+    let mut records = Vec::new();
+    for Variable { mut header, name, data, .. } in variables {
+        header[DATA_SIZE_AT..VENDOR_AT].copy_from_slice(&u32::try_from(data.len()).ok()?.to_le_bytes());
+        records.extend([header, name, data].concat());
+        records.resize(records.len().next_multiple_of(4), 0xff);
+    }
+    let space = variable_space(store)?;
+    let space = store.get_mut(space)?;
+    space.fill(0xff);
+    space.get_mut(..records.len())?.copy_from_slice(&records);
+    Some(())
 }
 
 /// Appends the signature lists that the database `own` lacks, ignoring the owner GUID. Returns whether it has changed.
@@ -210,6 +236,21 @@ mod tests {
             damaged[at] ^= 0xff;
             assert!(with_certificates(&damaged, &newer).is_none_or(|store| parse(&store).is_some()));
         }
+    }
+
+    #[test]
+    fn a_store_of_the_small_firmware_keeps_its_own_keys_in_a_large_one() {
+        let mut small = template(FirmwareFile::UefiVariables)[..128 << 10].to_vec();
+        let size_at = variable_space(&small).unwrap().start - STORE_HEADER_BYTES + STORE_SIZE_AT;
+        small[size_at..size_at + 4].copy_from_slice(&0xdfb8_u32.to_le_bytes());
+        set(&mut small, &utf16("PK"), b"the owner's key").unwrap();
+        let large = resized(&small, &template(FirmwareFile::SecureBootVariables)).unwrap();
+        assert_eq!(values(&large, "PK"), [b"the owner's key"]);
+        assert_eq!(parse_all(&large).unwrap().0.len(), 1);
+
+        let mut full = large;
+        set(&mut full, &utf16("db"), &vec![7; 64 << 10]).unwrap();
+        assert_eq!(resized(&full, &small), None);
     }
 
     #[test]

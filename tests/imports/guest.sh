@@ -8,7 +8,8 @@ ip link set "$(cat /nic)" up && udhcpc -q -i "$(cat /nic)" -s /etc/dhcp
 # Only the source, which has no serial number, writes to the data disk. The test steers that through the first sector.
 [ -z "$(cat /sys/class/dmi/id/product_serial)" ] || exit
 grep -q vda /etc/shutdown ||
-    echo 'grep -q . /sys/class/dmi/id/product_serial || dd if=/dev/urandom of=/dev/vda bs=512 count=3 seek=4099 oflag=direct' >> /etc/shutdown
+    echo 'grep -q . /sys/class/dmi/id/product_serial || dd if=/dev/urandom of=/dev/vda bs=512 count=3 seek=4099 oflag=direct
+        grep -q . /sys/class/dmi/id/product_serial || blkdiscard -o $((40 << 20)) -l $((1 << 20)) /dev/vda' >> /etc/shutdown
 while :; do
     order=$(dd if=/dev/vda count=1 iflag=direct 2> /dev/null | head -n 1)
     case $order in

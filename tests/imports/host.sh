@@ -68,8 +68,29 @@ kvm -daemonize -pidfile /run/qemu-server/100.pid -qmp unix:/run/qemu-server/100.
     -object throttle-group,id=limits -blockdev qcow2,node-name=root,file.driver=file,file.filename=root.qcow2 \
     -blockdev throttle,node-name=drive-scsi0,throttle-group=limits,file=root \
     -device virtio-scsi-pci -device scsi-hd,drive=drive-scsi0,id=scsi0,bootindex=100 \
-    -drive if=none,id=drive-virtio1,format=raw,file=data.raw -object iothread,id=io -device virtio-blk-pci,drive=drive-virtio1,id=virtio1,iothread=io \
-    -netdev user,id=net0,restrict=on -device virtio-net-pci,netdev=net0,addr=0x12,romfile=
+    -drive if=none,id=drive-virtio1,format=raw,discard=unmap,file=data.raw -object iothread,id=io -device virtio-blk-pci,drive=drive-virtio1,id=virtio1,iothread=io \
+    -netdev user,id=net0,restrict=on -device virtio-net-pci,netdev=net0,addr=0x12,romfile= "$@"
+SCRIPT
+    program monitor <<'SCRIPT'
+perl -MIO::Socket::UNIX -e 'my $qemu = IO::Socket::UNIX->new("/run/qemu-server/100.qmp") or die;
+    print $qemu qq({"execute":"qmp_capabilities"}{"execute":"human-monitor-command","arguments":{"command-line":"@ARGV"}});
+    while (<$qemu>) { print, exit if /^\{"return": "/ }' -- "$@"
+SCRIPT
+    # Like `qm snapshot --vmstate 1`, this saves the dirty bitmaps with the memory.
+    program snapshot <<'SCRIPT'
+set -e; cd /var/images
+monitor stop; monitor migrate_set_capability dirty-bitmaps on; monitor migrate -d 'exec:cat>memory'
+until monitor info migrate | grep -q completed; do sleep 0.1; done
+mkdir snapshot; cp root.qcow2 data.raw vars.raw snapshot
+monitor cont
+SCRIPT
+    program rollback <<'SCRIPT'
+set -e; cd /var/images
+monitor quit; while [ -e /run/qemu-server/100.pid ]; do sleep 0.1; done
+cp snapshot/* .
+boot -incoming 'exec:cat memory'
+while monitor info status | grep -q inmigrate; do sleep 0.1; done
+monitor cont
 SCRIPT
 fi
 /usr/sbin/sshd -D -e -f /dev/null -h /var/images/key -oListenAddress=127.0.0.1 -oAuthorizedKeysFile=/var/images/key.pub \

@@ -35,6 +35,18 @@ impl CdError {
     }
 }
 
+/// The number of bytes that [`is_cd`] needs.
+pub const CD_HEAD_BYTES: usize = (SYSTEM_AREA_SECTORS + 1) * SECTOR_BYTES;
+
+/// Returns whether the first bytes of a file are those of ISO 9660 or UDF.
+#[must_use]
+pub fn is_cd(head: &[u8]) -> bool {
+    matches!(
+        head.get(SYSTEM_AREA_SECTORS * SECTOR_BYTES + 1..),
+        Some([b'C', b'D', b'0', b'0', b'1', ..] | [b'B', b'E', b'A', b'0', b'1', ..])
+    )
+}
+
 /// Checks a file if its content or its name says that it is a CD image. `head` has its first
 /// [`HEAD_BYTES`](crate::HEAD_BYTES).
 ///

@@ -60,6 +60,12 @@ pub enum ImageError {
         /// Description of what shows that the image is truncated.
         problem: String,
     },
+    /// A raw disk in a pipe of unknown length does not end at a sector boundary.
+    #[error("the image is not whole: the pipe ended in the middle of a sector, after {len} bytes")]
+    EndsInSector {
+        /// The number of bytes that were read.
+        len: u64,
+    },
     /// The base image given for an incremental export is not an export of the snapshot that the increment starts from.
     #[error("it is not an export of the snapshot given with --since")]
     OtherSnapshot,
@@ -202,6 +208,9 @@ impl ImageError {
             Self::Encrypted => return decrypt_command(path),
             Self::CutOff { .. } | Self::EndsEarly { .. } | Self::Empty | Self::Damaged { .. } => {
                 "copy or download it again, and compare its checksum"
+            }
+            Self::EndsInSector { .. } => {
+                "repeat the transfer; if that is its real length, give it with --size"
             }
             Self::OtherSnapshot | Self::OtherContent { .. } => {
                 "give the export of that snapshot with --backing"

@@ -10,19 +10,11 @@ use std::{
 
 /// The directory that contains an image.
 pub trait Folder {
-    /// Opens a file in this directory by its file name.
+    /// Opens a regular file below this directory, by a name from a descriptor or an image.
     ///
     /// # Errors
-    /// Fails if the file does not exist or can't be read.
-    fn open(&self, name: &str) -> io::Result<File>;
-
-    /// Like [`open`](Self::open), for a name from a descriptor: only a regular file below this directory is opened.
-    ///
-    /// # Errors
-    /// Also fails if the name or a symbolic link leads elsewhere.
-    fn open_within(&self, _name: &str) -> io::Result<File> {
-        Err(io::ErrorKind::NotFound.into())
-    }
+    /// Fails if the file can't be read, and with `InvalidInput` if the name or a symbolic link leads elsewhere.
+    fn open_within(&self, name: &str) -> io::Result<File>;
 
     /// Creates an unnamed scratch file and returns it with the directory whose space it uses.
     ///
@@ -35,6 +27,11 @@ pub trait Folder {
 pub struct LocalFolder(PathBuf);
 
 impl LocalFolder {
+    #[must_use]
+    pub fn at(directory: &Path) -> Self {
+        Self(directory.to_owned())
+    }
+
     /// Returns the parent directory of `file`.
     #[must_use]
     pub fn of(file: &Path) -> Self {
@@ -44,14 +41,11 @@ impl LocalFolder {
 }
 
 impl Folder for LocalFolder {
-    fn open(&self, name: &str) -> io::Result<File> {
-        open_image(&self.0.join(name))
-    }
-
     fn open_within(&self, name: &str) -> io::Result<File> {
         let path = self.0.join(name).canonicalize()?;
         if !path.starts_with(self.0.canonicalize()?) || !path.is_file() {
-            return Err(io::Error::other("it is not a regular file in the directory of the descriptor"));
+            let cause = "it is not a regular file in the directory of the descriptor";
+            return Err(io::Error::new(io::ErrorKind::InvalidInput, cause));
         }
         open_image(&path)
     }

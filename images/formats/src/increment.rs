@@ -69,7 +69,7 @@ pub fn open(file: File, folder: &dyn Folder, verify: Verify) -> Result<Chain, Im
         if bases.len() >= DEPTH_MAX {
             return Err(wrong(format!("the backing chain has more than {DEPTH_MAX} files")));
         }
-        let file = folder.open(&name).map_err(|error| wrong(error.to_string()))?;
+        let file = folder.open_within(&name).map_err(|error| wrong(error.to_string()))?;
         // Use the backing format recorded at export time and never probe it: a guest can write any header into a raw
         // disk.
         match backing.format.as_str() {

@@ -56,7 +56,7 @@ mod tests;
 
 pub use advice::quoted;
 pub use base::{Base, Comparison};
-pub use cd::{CdError, check_cd};
+pub use cd::{CD_HEAD_BYTES, CdError, check_cd, is_cd};
 pub use compression::CompressionFormat;
 pub use detect::HEAD_BYTES;
 pub use error::ImageError;

@@ -437,7 +437,7 @@ pub fn join(parts: &[(&File, u64, u64)], folder: &dyn Folder) -> Result<File, Im
 struct ScratchOnlyFolder<'a>(&'a dyn Folder);
 
 impl Folder for ScratchOnlyFolder<'_> {
-    fn open(&self, name: &str) -> io::Result<File> {
+    fn open_within(&self, name: &str) -> io::Result<File> {
         Err(io::Error::new(io::ErrorKind::NotFound, format!("{name:?} can't be read within an archive")))
     }
 

@@ -16,19 +16,23 @@ pub const ISO_PADDING_BYTES: u64 = 150 * 2048;
 /// # Errors
 /// Fails if the image is truncated.
 pub fn check(ends: &HeadAndTail) -> Result<(), ImageError> {
-    let head = &ends.head[..];
-    let announced = [
+    match declared_ends(&ends.head).find(|(_, end)| *end > ends.len) {
+        Some((what, end)) => {
+            Err(ImageError::EndsEarly { what, end: ByteCount(end), has: ByteCount(ends.len) })
+        }
+        None => Ok(()),
+    }
+}
+
+/// Returns the structures in the first bytes of a disk that declare where they end, each with that offset.
+pub fn declared_ends(head: &[u8]) -> impl Iterator<Item = (&'static str, u64)> {
+    let declared = [
         ("file system", ext(head).or_else(|| xfs(head))),
         ("iso 9660 file system", iso(head)),
         // The partition table of an ISO image may extend past the end of the file.
         ("last partition", iso(head).is_none().then(|| gpt(head).or_else(|| mbr(head))).flatten()),
     ];
-    for (what, end) in announced {
-        if let Some(end) = end.filter(|end| *end > ends.len) {
-            return Err(ImageError::EndsEarly { what, end: ByteCount(end), has: ByteCount(ends.len) });
-        }
-    }
-    Ok(())
+    declared.into_iter().filter_map(|(what, end)| Some((what, end?)))
 }
 
 /// Returns the declared size of an unpartitioned ext2, ext3 or ext4 file system (Linux, `fs/ext4/ext4.h`).

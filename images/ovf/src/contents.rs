@@ -8,7 +8,7 @@ use crate::{
     read::parse,
     text::{decoded, unescaped},
 };
-use images::{CompressionFormat, ImageError, Member, members, open_image};
+use images::{CompressionFormat, Folder as _, ImageError, LocalFolder, Member, members};
 use std::{
     collections::BTreeMap,
     fs,
@@ -62,8 +62,9 @@ pub enum PackageError {
     /// An archive member is stored as a sparse file.
     #[error("{0:?} is stored as a sparse file, so it can't be read within the archive")]
     Sparse(String),
-    /// The OVF descriptor refers to a file by an absolute path, a URL, or a path with `..`.
-    #[error("the file {0:?} is outside the directory of the descriptor")]
+    /// The OVF descriptor refers to a file by an absolute path, a URL, a path with `..`, or a symbolic link that leads
+    /// elsewhere.
+    #[error("the file {0:?} is outside the directory of the descriptor, or not a regular file")]
     Outside(String),
     /// A disk file or one of its chunks is missing.
     #[error("the file {0:?} is missing")]
@@ -277,9 +278,15 @@ impl FileLocation {
                 Ok(members.get(&format!("{folder}{name}")).or_else(|| members.get(name)).cloned())
             }
             Self::Directory(directory) => {
-                match open_image(&directory.join(name)).and_then(|mut it| it.seek(SeekFrom::End(0))) {
+                match LocalFolder::at(directory)
+                    .open_within(name)
+                    .and_then(|mut it| it.seek(SeekFrom::End(0)))
+                {
                     Ok(len) => Ok(Some(Member { name: name.to_owned(), start: 0, len, is_sparse: false })),
                     Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+                    Err(error) if error.kind() == io::ErrorKind::InvalidInput => {
+                        Err(PackageError::Outside(sanitized(name)))
+                    }
                     Err(error) => Err(io::Error::new(error.kind(), format!("{name:?}: {error}")).into()),
                 }
             }

@@ -135,7 +135,10 @@ fn warnings(vm: &v1::Vm, options: Options) -> Vec<String> {
                             recovery key unless it was suspended";
     let devices = (options.hardware == Hardware::Vmware).then(|| DEVICES.to_owned());
     let firmware = vm.pc.as_ref().filter(|pc| !pc.firmware_volume.is_empty()).map(|_| FIRMWARE.to_owned());
-    [devices, firmware, mac_warning(vm, options)].into_iter().flatten().collect()
+    let kernel = (!vm.kernel.is_empty()).then(|| {
+        format!("warning: the VM boots the pool's kernel image {}, which the appliance lacks; its disk needs a boot loader", vm.kernel)
+    });
+    [devices, firmware, kernel, mac_warning(vm, options)].into_iter().flatten().collect()
 }
 
 /// Returns advice on keeping the guest's network working after the import. The seed disk is not exported, so cloud-init

@@ -187,10 +187,6 @@ struct ArchiveFolder {
 }
 
 impl Folder for ArchiveFolder {
-    fn open(&self, name: &str) -> io::Result<File> {
-        self.open_within(name)
-    }
-
     fn open_within(&self, name: &str) -> io::Result<File> {
         let &Member { start, len, .. } = member(&self.members, name)?;
         match self.copies.borrow_mut().entry(start) {

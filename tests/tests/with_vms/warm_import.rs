@@ -115,6 +115,40 @@ fn a_guest_in_proxmox_layout_moves_and_gets_the_nic_names_of_any_platform() -> R
     check_network(&mut guest, "ens18")
 }
 
+#[test]
+#[ignore = "boots Debian on an emulated CPU: `cargo xtask test --long`"]
+fn a_rollback_between_passes_makes_the_cutover_compare_all_blocks() -> Result<()> {
+    let _turn = alone();
+    let pool = start_pool(1)?;
+    let source = Hypervisor::start(&pool, "proxmox", 64 << 20)?;
+    source.order("rest")?;
+    tracked(&source, "ssh://source/100 --net lan --warm")?;
+    source.run("snapshot")?;
+    source.order("write")?;
+    tracked(&source, "ssh://source/100 --warm")?;
+    source.run("rollback")?;
+    let output = source.import(CUTOVER)?.ok()?;
+    pool.run("vm stop web --force")?;
+    source.check_copy("web-disk2", "data.raw")?;
+    ensure!(output.stderr.contains(COMPARING), "{output:?}");
+    Ok(())
+}
+
+#[test]
+#[ignore = "boots Debian on an emulated CPU: `cargo xtask test --long`"]
+fn a_cutover_copies_the_uefi_variables_that_change_during_the_shutdown() -> Result<()> {
+    let _turn = alone();
+    let pool = start_pool(1)?;
+    let source = Hypervisor::start(&pool, "libvirt", 64 << 20)?;
+    tracked(&source, WARM)?;
+    assert_eq!(pool.vm("web")?["pc"]["secure_boot"], false);
+    let enrol_keys = "dd if=/usr/share/OVMF/OVMF_VARS_4M.ms.fd of=/var/images/vars.raw conv=notrunc";
+    ensure!(interrupt(&source, (CUTOVER, "qemu-nbd.*poold-log0"), |_| source.run(enrol_keys).map(drop))?);
+    ensure!(!source.read("import").contains(COMPARING), "{}", source.read("import"));
+    assert_eq!(pool.vm("web")?["pc"]["secure_boot"], true);
+    Ok(())
+}
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Victim {
     Poolctl,

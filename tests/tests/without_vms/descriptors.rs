@@ -71,6 +71,24 @@ fn each_kind_of_source_gives_the_same_vm() -> Result<()> {
 }
 
 #[test]
+fn a_cutover_from_vmware_waits_until_the_vm_is_off_and_its_snapshot_is_merged() -> Result<()> {
+    let _turn = in_turn();
+    let pool = pool_with_files()?;
+    let pass = r#"cd vm; touch web.vmx.lck; sed -i s/data.vmdk/data-000001.vmdk/ web.vmx
+        disk=$(sed -n 's/\.filename.*data-000001.*//Ip' web.vmx)
+        poolctl vm import web.vmx --warm --net lan --disk "$disk=data.vmdk""#;
+    shell(&pool, pass)?.ok()?;
+    refused(&pool, "poolctl vm import --cutover web", "web.vmx.lck exists")?;
+    refused(&pool, "rm vm/web.vmx.lck; poolctl vm import --cutover web", "data-000001.vmdk")?;
+    ensure!(pool.vm("web")?["state"] == "importing");
+    // The start that follows the last pass may fail, since the network's bridge does not exist.
+    let merged = "sed -i s/data-000001/data/ vm/web.vmx; poolctl vm import --cutover web";
+    let output = shell(&pool, merged)?;
+    ensure!(output.stderr.contains("the import is finished"), "{output:?}");
+    Ok(())
+}
+
+#[test]
 fn an_incomplete_source_or_a_file_outside_the_folder_leaves_nothing() -> Result<()> {
     let _turn = in_turn();
     let pool = pool_with_files()?;
@@ -127,6 +145,28 @@ fn passes_over_files_write_only_the_differences_and_protect_the_disks() -> Resul
 }
 
 #[test]
+fn the_imported_variables_decide_on_secure_boot_whatever_the_descriptor_suggests() -> Result<()> {
+    let _turn = in_turn();
+    let pool = pool_with_files()?;
+    let hints =
+        "sed -i 's/CODE_4M/&.secboot/' vm/web.xml; sed -i 's/efitype=4m/&,pre-enrolled-keys=1/' vm/100.conf";
+    shell(&pool, &format!("cp -r vm keys; cp /usr/share/OVMF/OVMF_VARS_4M.ms.fd keys/vars.raw; {hints}"))?
+        .ok()?;
+    for (source, has_keys) in [("vm/web.xml", false), ("vm/100.conf --warm", false), ("keys/100.conf", true)]
+    {
+        shell(&pool, &format!("poolctl vm import {source} --net lan"))?.ok()?;
+        assert_eq!(pool.vm("web")?["pc"]["secure_boot"], has_keys, "{source}");
+        pool.run("vm delete web --disks")?;
+        wait_no_volumes(&pool)?;
+    }
+    let keys_between_passes = "poolctl vm import vm/web.xml --net lan --warm; cp keys/vars.raw vm; poolctl vm import vm/web.xml --warm";
+    shell(&pool, keys_between_passes)?.ok()?;
+    assert_eq!(pool.vm("web")?["pc"]["secure_boot"], true);
+    let edit = "poolctl vm import keys/web.xml --dry-run -o yaml | sed 's/secure_boot: null/secure_boot: false/' > plan.yaml";
+    refused(&pool, &format!("{edit}; poolctl vm import keys/web.xml --plan plan.yaml"), "variables decide")
+}
+
+#[test]
 fn pipes_and_nbd_exports_need_no_temporary_file() -> Result<()> {
     skip::require_tools("qemu-img nbdkit");
     let _turn = in_turn();
@@ -134,8 +174,15 @@ fn pipes_and_nbd_exports_need_no_temporary_file() -> Result<()> {
     shell(&pool, "head -c 1M /dev/urandom > disk; truncate -s 70M disk; head -c 8K /dev/urandom >> disk; truncate -s 71M disk")?.ok()?;
     refused(&pool, "head -c 2M disk | poolctl volume import a - --size 71MiB", "not whole")?;
     refused(&pool, "cat disk | poolctl volume import b - --size 2MiB", "--size")?;
+    for options in ["", "--format raw"] {
+        refused(
+            &pool,
+            &format!("head -c 2000123 disk | poolctl volume import a - {options}"),
+            "2000123 bytes",
+        )?;
+    }
     wait_no_volumes(&pool)?;
-    let imports = r#"cat disk | poolctl volume import a -; same a disk
+    let imports = r#"cat disk | poolctl volume import a - 2> said; same a disk; grep -q '74448896 bytes.*unchecked' said
         nbdkit -U - file disk --run "$(declare -f poolctl)"'; poolctl volume import b "$uri"'; same b disk"#;
     shell(&pool, imports)?.ok().map(drop)
 }

@@ -4,6 +4,7 @@ use crate::{
     CompressionFormat, DiskStream, Extent, Format, ImageError, Unpacker,
     bytes::{big, index},
     detect::{DetectedFormat, DiskKind, HEAD_BYTES, HeadAndTail, TAIL_BYTES, vhd_footer},
+    disk::SECTOR_BYTES,
     truncation,
 };
 use std::io::{self, Cursor, Read};
@@ -14,6 +15,7 @@ pub struct Pipe {
     head: Cursor<Vec<u8>>,
     rest: Box<dyn Read + Send>,
     is_declared_raw: bool,
+    is_compressed: bool,
 }
 
 /// Reads `len` bytes, or fewer at the end of the input.
@@ -39,7 +41,9 @@ impl Pipe {
     pub fn open(input: impl Read + Send + 'static, format: Option<Format>) -> Result<Self, ImageError> {
         let pipe = Self { is_declared_raw: format == Some(Format::Raw), ..Self::uncompressed(input)? };
         match CompressionFormat::of(pipe.head()).filter(|_| !pipe.is_declared_raw) {
-            Some(packing) => Self::uncompressed(Unpacker::of_stream(pipe, packing)?),
+            Some(packing) => {
+                Ok(Self { is_compressed: true, ..Self::uncompressed(Unpacker::of_stream(pipe, packing)?)? })
+            }
             None => Ok(pipe),
         }
     }
@@ -50,7 +54,7 @@ impl Pipe {
     /// Fails if the first bytes can't be read.
     pub fn uncompressed(mut input: impl Read + Send + 'static) -> Result<Self, ImageError> {
         let head = Cursor::new(read_up_to(&mut input, HEAD_BYTES)?);
-        Ok(Self { head, rest: Box::new(input), is_declared_raw: false })
+        Ok(Self { head, rest: Box::new(input), is_declared_raw: false, is_compressed: false })
     }
 
     /// Returns the first [`HEAD_BYTES`].
@@ -69,9 +73,29 @@ impl Pipe {
         !self.head().is_empty() && (self.is_declared_raw || self.ends().detect() == DetectedFormat::Raw)
     }
 
-    /// Reads the input as a raw disk, which must have exactly `size` bytes if that is given.
+    /// Checks the end of a raw disk of unknown size, after `len` bytes. Calls `unchecked` with that length if nothing shows
+    /// whether the disk is complete.
+    ///
+    /// # Errors
+    /// Fails if the disk ends within a sector.
+    pub fn check_raw_end(&self, len: u64, unchecked: impl FnOnce(u64)) -> Result<(), ImageError> {
+        // A decompressor notices a missing end by itself.
+        if self.is_compressed {
+            return Ok(());
+        }
+        if !len.is_multiple_of(SECTOR_BYTES) {
+            return Err(ImageError::EndsInSector { len });
+        }
+        if self.is_declared_raw || truncation::declared_ends(self.head()).next().is_none() {
+            unchecked(len);
+        }
+        Ok(())
+    }
+
+    /// Reads the input as a raw disk, which must have exactly `size` bytes if that is given. Otherwise its end is
+    /// [checked](Self::check_raw_end).
     #[must_use]
-    pub fn into_stream(mut self, size: Option<u64>) -> DiskStream {
+    pub fn into_stream(mut self, size: Option<u64>, unchecked: impl Fn(u64) + Send + 'static) -> DiskStream {
         let (mut offset, mut ahead, mut has_ended) = (0, Vec::new(), false);
         DiskStream::new(size, move || {
             if offset == 0 {
@@ -84,7 +108,12 @@ impl Pipe {
                 has_ended = ahead.len() < CHUNK_BYTES;
                 if has_ended {
                     data.append(&mut ahead);
-                    data.truncate(index(self.disk_bytes(offset, &data)? - offset));
+                    let disk_bytes = self.disk_bytes(offset, &data)?;
+                    // A footer, which is not part of the disk, proves its end.
+                    if size.is_none() && disk_bytes == offset + data.len() as u64 {
+                        self.check_raw_end(disk_bytes, &unchecked)?;
+                    }
+                    data.truncate(index(disk_bytes - offset));
                     ahead = data.split_off(data.len().min(CHUNK_BYTES));
                 }
                 let seen = offset + (data.len() + if has_ended { ahead.len() } else { 0 }) as u64;

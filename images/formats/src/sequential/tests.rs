@@ -49,12 +49,28 @@ fn a_pipe_is_decompressed_and_loses_a_vhd_footer() {
         "truncate -s 5M disk; gzip -k disk; qemu-img convert -O vpc -o subformat=fixed,force_size disk disk.vhd",
     );
     let file = |name| fs::read(folder.path().join(name)).unwrap();
-    let read = |bytes: &[u8], size| content(pipe(bytes)?.into_stream(size));
+    let read = |bytes: &[u8], size| content(pipe(bytes)?.into_stream(size, |_| {}));
     for (name, size) in [("disk", None), ("disk.gz", None), ("disk.vhd", Some(5 << 20))] {
         assert!(read(&file(name), size).unwrap() == file("disk"), "{name}");
     }
     let packed = file("disk.gz");
     assert!(matches!(read(&packed[..packed.len() - 1], None), Err(ImageError::CutOff { .. })));
+}
+
+#[test]
+fn a_raw_pipe_is_complete_only_if_something_shows_its_end() {
+    let folder = shell("head -c 20123 disk > odd; gzip -k odd; truncate -s 4M ext4; mke2fs -q -t ext4 ext4");
+    let read = |name: &str, size| {
+        let (unchecked, reports) = std::sync::mpsc::channel();
+        let input = pipe(&fs::read(folder.path().join(name)).unwrap())?;
+        content(input.into_stream(size, move |len| unchecked.send(len).unwrap()))?;
+        Ok::<_, ImageError>(reports.try_recv().ok())
+    };
+    assert!(matches!(read("odd", None), Err(ImageError::EndsInSector { len: 20_123 })));
+    assert_eq!(read("disk", None).unwrap(), Some(4101 << 10));
+    for (name, size) in [("odd", Some(20_123)), ("odd.gz", None), ("ext4", None)] {
+        assert_eq!(read(name, size).unwrap(), None, "{name}");
+    }
 }
 
 #[test]

@@ -11,7 +11,7 @@ use crate::{
     manifest::checksum,
     text::{decode_windows_1252, decoded},
 };
-use images::{ImageError, Layout, LocalFolder, Member, Source, join, open_image};
+use images::{Folder as _, ImageError, Layout, LocalFolder, Member, Source, join, open_image};
 use ring::digest::{Algorithm, Context};
 use std::{
     collections::BTreeSet,
@@ -95,7 +95,7 @@ impl Package {
     fn containing_file(&self, member: &Member) -> io::Result<File> {
         match &self.contents.place {
             FileLocation::Archive { .. } => self.file.try_clone(),
-            FileLocation::Directory(directory) => open_image(&directory.join(&member.name)),
+            FileLocation::Directory(directory) => LocalFolder::at(directory).open_within(&member.name),
         }
     }
 

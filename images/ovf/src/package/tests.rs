@@ -41,6 +41,22 @@ fn packed_with(root: &Path, descriptor: &str, files: &[(&str, &[u8])]) -> [PathB
 }
 
 #[test]
+fn no_symbolic_link_leads_out_of_the_directory() {
+    for link in ["my disk.vmdk", "my disk.vmdk.000000000", "a.mf"] {
+        let (root, outside) = (tempfile::tempdir().unwrap(), tempfile::NamedTempFile::new().unwrap());
+        std::fs::write(&outside, [7; 512]).unwrap();
+        let disk = if link == "a.mf" { "my disk.vmdk" } else { "copy" };
+        let [descriptor, _] = packed(root.path(), &[(disk, &[7; 512])]);
+        std::os::unix::fs::symlink(&outside, root.path().join(link)).unwrap();
+        assert!(refusal(&descriptor).contains("outside the directory"), "{link}");
+    }
+    let root = tempfile::tempdir().unwrap();
+    let [descriptor, _] = packed(root.path(), &[("disks/copy", &[7; 512])]);
+    std::os::unix::fs::symlink("disks/copy", root.path().join("my disk.vmdk")).unwrap();
+    assert!(import(&descriptor).is_ok());
+}
+
+#[test]
 fn a_disk_is_found_by_the_name_that_its_maker_meant_whole_or_in_pieces() {
     let disk = vec![7; 10_000];
     let pieces = [("my disk.vmdk.000000000", &disk[..6000]), ("my disk.vmdk.000000001", &disk[6000..])];

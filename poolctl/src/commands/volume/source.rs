@@ -5,7 +5,9 @@ use crate::{
     input, output,
     progress::Upload,
 };
-use images::{DiskStream, Extent, Format, ImageError, LocalFolder, NbdDisk, Pipe, Source, is_nbd_uri, runs};
+use images::{
+    DiskStream, Extent, Format, ImageError, Layout, LocalFolder, NbdDisk, Pipe, Source, is_nbd_uri, runs,
+};
 use nix::{
     fcntl::{FcntlArg, fcntl},
     sys::resource::{Resource, getrlimit, setrlimit},
@@ -105,17 +107,31 @@ impl Image {
             }
             DiskFile { path, stream: export.into() }
         } else {
-            let mut file = input::open_once(&path)?;
-            if !input::is_seekable(&file, &path)? {
+            let file = input::open_once(&path)?;
+            let source = if input::is_seekable(&file, &path)? {
+                open_file(file, &path, format)?
+            } else {
                 // A larger buffer only saves context switches.
                 let _ = fcntl(&file, FcntlArg::F_SETPIPE_SZ(CHUNK_BYTES as i32));
                 let mut pipe = Pipe::open(file, format)?;
+                let name = path.display().to_string();
+                let unchecked = move |len| {
+                    output::warning(&format!(
+                        "{len} bytes were read from {name}; its completeness is unchecked, because neither --size nor its content shows the end"
+                    ));
+                };
                 if pipe.is_raw() && format != Some(Format::Qcow2) && (may_grow || size.is_some()) {
-                    return Ok(DiskFile { path, stream: pipe.into_stream(size) });
+                    return Ok(DiskFile { path, stream: pipe.into_stream(size, unchecked) });
                 }
-                file = input::copy_to_temp_file(&mut pipe)?;
-            }
-            DiskFile::new(path.clone(), open_file(file, &path, format)?)
+                let copy = input::copy_to_temp_file(&mut pipe)?;
+                let len = copy.metadata()?.len();
+                let source = open_file(copy, &path, format)?;
+                if size.is_none() && source.layout() == Layout::Raw {
+                    pipe.check_raw_end(len, unchecked)?;
+                }
+                source
+            };
+            DiskFile::new(path, source)
         };
         match disk.stream.size.zip(size) {
             Some((has, size)) if has > size => Err(ImageError::Longer { size }),

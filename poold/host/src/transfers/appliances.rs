@@ -12,6 +12,7 @@ use crate::transfers::exports::VolumeTransfers;
 use crate::transfers::imports::{header_of, misplaced_part, next_message};
 use crate::transfers::machine_choice::{Choice, flags};
 use crate::transfers::passes::import_record;
+use crate::transfers::secure_boot;
 use crate::transfers::writer::Writers;
 use futures::Stream;
 use pool_state::{
@@ -265,6 +266,7 @@ impl Import<'_> {
         // client.
         let mut vms = Vec::new();
         for ((mut create, new), boot) in creates.into_iter().zip(&named.vms).zip(boots) {
+            let new = &self.with_imported_secure_boot(&mut create, new.clone()).await?;
             let notes = self.choose_machine(&mut create, new, &boot.clone().unwrap_or_default()).await?;
             vms.push(ImportedVm { vm: self.make(create, new).await?, boot, notes });
         }
@@ -272,6 +274,24 @@ impl Import<'_> {
             self.change(group).await?;
         }
         Ok(ImportedVms { vms, state: self.copies.context.consensus.local() })
+    }
+
+    /// Corrects the Secure Boot setting of the next VM to that of its imported UEFI variables.
+    async fn with_imported_secure_boot(
+        &self,
+        create: &mut CreateVm,
+        mut new: NewVm,
+    ) -> Result<NewVm, Status> {
+        let mut disks = new.disks.iter().zip(&self.pending);
+        let Some((_, store)) = disks.find(|(disk, _)| disk.is_firmware) else { return Ok(new) };
+        let machine = self.copies.wait_until_open(store.volume, store.transfer_session.key(), None).await?;
+        let Some(has_keys) = secure_boot::has_keys(&machine, store.volume).await? else { return Ok(new) };
+        let request = new.vm.get_or_insert_default();
+        request.spec.get_or_insert_default().pc.get_or_insert_default().secure_boot = Some(has_keys);
+        let context = &self.copies.context;
+        create.spec = spec::from_create_request(&context.consensus.local(), request)?;
+        firmware::ensure(context, self.principal, &create.spec).await?;
+        Ok(new)
     }
 
     /// Gives a VM the q35 settings that its first disk needs, and returns notes for the user. If the pool can't have

@@ -12,6 +12,7 @@ mod imports;
 mod machine_choice;
 mod passes;
 mod retries;
+mod secure_boot;
 mod uploads;
 mod work_folders;
 mod writer;

@@ -2,12 +2,13 @@
 
 use super::exports::{CHUNK_QUEUE_LEN, VolumeTransfers, broken};
 use super::imports::next_message;
+use super::secure_boot;
 use super::writer::Writers;
-use crate::supervisor::Machine;
+use crate::{images::firmware, supervisor::Machine};
 use images::{Chunk, ChunkAssembler};
 use pool_state::{
     Outcome, Rejection,
-    command::{ImportedDisk, VmCommand},
+    command::{ImportedDisk, SetVm, VmCommand},
     rejection::VmRejection,
     state::VmImport,
 };
@@ -20,6 +21,7 @@ use poold_core::{
 };
 use proto::{
     VmId, VolumeId,
+    pc::Firmware,
     v1::{
         self, BeginImportPass, ChunkHash, UpdateImportRequest, UpdateImportResponse, VolumeReadRequest,
         update_import_request::Step,
@@ -138,6 +140,35 @@ impl Pass {
         Ok(writers)
     }
 
+    /// Corrects the VM's Secure Boot setting to that of the UEFI variables that the pass has copied.
+    async fn follow_secure_boot(&self, writers: &mut Writers) -> Result<(), Status> {
+        let context = &self.transfers.context;
+        let from = found(context.consensus.local().vm(self.vm))?.spec.clone();
+        let is_store = |(volume, _): &(VolumeId, _)| Some(*volume) == from.firmware_volume();
+        let Some(store) = self.sessions.iter().position(is_store) else { return Ok(()) };
+        let has_keys = secure_boot::has_keys(&writers.get(store)?.machine, self.sessions[store].0).await?;
+        let mut to = from.clone();
+        if let Some((pc, has_keys)) = to.pc.as_mut().zip(has_keys)
+            && pc.firmware == Firmware::Uefi
+            && pc.secure_boot != has_keys
+        {
+            // The VM has never booted here, so it can take the firmware image that suits the new setting.
+            (pc.secure_boot, pc.firmware_image) = (has_keys, None);
+            firmware::ensure(context, &self.principal, &to).await?;
+            let set = SetVm {
+                vm: self.vm,
+                name: None,
+                from,
+                to,
+                seed: None,
+                texts: Vec::new(),
+                disks_until_boot: None,
+            };
+            self.change(VmCommand::SetVm(Box::new(set))).await?;
+        }
+        Ok(())
+    }
+
     async fn run(
         &mut self,
         begin: BeginImportPass,
@@ -168,6 +199,7 @@ impl Pass {
                 }
                 Some(Step::End(is_last)) => {
                     writers.flush().await?;
+                    self.follow_secure_boot(&mut writers).await?;
                     self.change(VmCommand::EndImportPass { vm: self.vm, disks: self.disks(), is_last })
                         .await?;
                     return respond(responder, Vec::new(), true).await;

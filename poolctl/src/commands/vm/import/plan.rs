@@ -22,6 +22,8 @@ use serde::{Deserialize, Serialize, de::IgnoredAny};
 /// Stands for a network or a name that the user has yet to choose.
 const UNDECIDED: &str = "?";
 
+const VARIABLES_DECIDE: &str = "the source's UEFI variables decide whether Secure Boot is on";
+
 /// The plan for one VM. `None` leaves a setting to the pool.
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -115,11 +117,12 @@ pub async fn print(
     for ((new, planned), machine) in
         requests.into_iter().zip(&plan.machines).zip(origin.appliance.in_start_order())
     {
+        let plan = VmPlan::of(new, planned);
         session.output.show(&VmPlan {
             dropped: [&machine.others[..], &origin.appliance.unused].concat(),
-            notes: origin.appliance.assumptions.clone(),
+            notes: [&origin.appliance.assumptions[..], &plan.notes].concat(),
             missing: missing.iter().map(|it| format!("{}; {}", it.cause, it.remedy)).collect(),
-            ..VmPlan::of(new, planned)
+            ..plan
         })?;
     }
     Ok(())
@@ -127,6 +130,7 @@ pub async fn print(
 
 impl VmPlan {
     fn of(new: NewVm, planned: &PlannedVm) -> Self {
+        let has_variables = new.disks.iter().any(|disk| disk.is_firmware);
         let vm = new.vm.unwrap_or_default();
         let pc = vm.spec.and_then(|it| it.pc).or(new.origin).unwrap_or_default();
         let Metadata { labels, description, .. } = vm.metadata.unwrap_or_default();
@@ -151,7 +155,7 @@ impl VmPlan {
             memory_bytes: vm.memory_bytes,
             os: pc.os,
             firmware: pc.firmware,
-            secure_boot: pc.secure_boot,
+            secure_boot: pc.secure_boot.filter(|_| !has_variables),
             tpm: pc.tpm,
             uuid: pc.uuid,
             serial_number: pc.serial_number,
@@ -161,7 +165,7 @@ impl VmPlan {
             disks: disks.collect(),
             nics: nics.collect(),
             dropped: Vec::new(),
-            notes: Vec::new(),
+            notes: Vec::from_iter(has_variables.then(|| VARIABLES_DECIDE.to_owned())),
             missing: Vec::new(),
         }
     }
@@ -178,6 +182,10 @@ impl VmPlan {
             || !disks.eq(plan.disks.iter().map(|it| (&it.disk, it.from.as_str())))
         {
             return Err(refusal(path, "its disks are not those of the source", remedy));
+        }
+        if plan.secure_boot.is_some() && origin.disks().iter().any(|disk| disk.is_firmware) {
+            let remedy = "remove `secure_boot`, and use `poolctl vm set --secure-boot` after the import";
+            return Err(refusal(path, VARIABLES_DECIDE, remedy));
         }
         if plan.nics.iter().any(|nic| nic.mac.is_empty() && nic.model != plan.nics[0].model) {
             return Err(refusal(
@@ -204,6 +212,8 @@ impl VmPlan {
             nics,
             ..
         } = self;
+        // The descriptor's guess counts if the variable store turns out to be empty.
+        let has_variables = new.disks.iter().any(|disk| disk.is_firmware);
         let (vm, origin) = (new.vm.get_or_insert_default(), new.origin.take().unwrap_or_default());
         (vm.name, vm.vcpus, vm.memory_bytes) = (self.name, self.vcpus, self.memory_bytes);
         vm.metadata = Some(Metadata { labels, description, protected: false });
@@ -218,7 +228,7 @@ impl VmPlan {
         new.origin = Some(PcSpec {
             os,
             firmware,
-            secure_boot,
+            secure_boot: secure_boot.or(origin.secure_boot.filter(|_| has_variables)),
             tpm,
             uuid,
             serial_number,

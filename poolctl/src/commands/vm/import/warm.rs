@@ -65,6 +65,10 @@ impl Source {
                 }
                 hypervisor.is_running()?.then(|| Tracker::attach(hypervisor, &machine.disks)).transpose()?
             }
+            (Content::Folder, _) if is_last => {
+                check_vmware_is_final(&origin)?;
+                None
+            }
             _ => None,
         };
         let (sizes, method) = match tracker {
@@ -139,7 +143,16 @@ impl Source {
                 if !is_last {
                     return pass.end();
                 }
-                if is_complete && !verify { Vec::new() } else { origin.open_disks()? }
+                if is_complete && !verify {
+                    // No log covers the UEFI variables, which a guest may write as it shuts down.
+                    let disks = origin.appliance.machines[0].disks.iter().enumerate();
+                    for (index, firmware) in disks.filter(|(_, disk)| disk.is_firmware) {
+                        pass.compare(index, hypervisor.open_stopped(firmware)?)?;
+                    }
+                    Vec::new()
+                } else {
+                    origin.open_disks()?
+                }
             }
             (Method::Tracked(_), _) => origin.open_disks()?,
             (Method::Compared(disks), _) => disks,
@@ -155,6 +168,26 @@ impl Source {
         }
         pass.end()
     }
+}
+
+/// Checks that the files of a VMware VM have its last writes: it is off, and no snapshot has frozen a mapped disk.
+fn check_vmware_is_final(origin: &Origin) -> Result<(), Failure> {
+    let lock = origin.path.with_added_extension("lck");
+    if lock.exists() {
+        let cause = format!("the VM is in use, since {} exists", lock.display());
+        return Err(refusal(&origin.path, cause, "shut the VM down, or remove a lock that a crash has left"));
+    }
+    for disk in origin.disks() {
+        let (Some(file), Some(image)) = (&disk.file, origin.mapped.get(&disk.key)) else { continue };
+        // A snapshot of `web.vmdk` sends all later writes to `web-000001.vmdk`.
+        let parts = file.strip_suffix(".vmdk").and_then(|stem| stem.rsplit_once('-'));
+        let is_delta = parts.is_some_and(|(_, count)| count.len() == 6 && count.parse::<u32>().is_ok());
+        if is_delta && Path::new(image).file_name() != Path::new(file).file_name() {
+            let cause = format!("disk {}: its latest writes are in the snapshot file {file}", disk.key);
+            return Err(refusal(&origin.path, cause, "delete the VM's snapshots, which merges those writes"));
+        }
+    }
+    Ok(())
 }
 
 /// Describes a source so that a later command finds it from any directory.

@@ -105,6 +105,13 @@ impl NvramStore {
         if (content.variables.len(), content.secure_boot) == (template.store.len(), template.secure_boot) {
             return Ok(());
         }
+        // The variables of another build of OVMF, such as the one of 2 MiB, may hold the owner's keys.
+        if content.secure_boot == template.secure_boot
+            && let Some(resized) = variables::resized(&content.variables, template.store)
+        {
+            content.variables = resized;
+            return Ok(());
+        }
         let mut store = template.store.to_vec();
         if let Some(loader) = template.loader {
             variables::add_loader(&mut store, loader).ok_or(QemuError::VariableStore)?;

@@ -7,6 +7,9 @@
 //! cleared only when those blocks are durable in the pool. So a volume differs from its disk only where a bit is set,
 //! however a pass ends.
 //!
+//! Proxmox saves the bitmaps with a snapshot's memory, and a rollback brings them back. They then lack the blocks that were
+//! copied after the snapshot. So the bitmaps get a new name, which the pool stores, before anything more is copied.
+//!
 //! A round reads a disk that keeps changing. The write log, a synchronous mirror of new writes into a file on the source
 //! host, turns that into the state of one instant. It also outlives QEMU, which the platforms end with the guest.
 
@@ -48,7 +51,7 @@ pub struct Tracker {
     nodes: Vec<Node>,
     /// The path at which QEMU may serve NBD.
     socket: String,
-    /// Empty until the bitmaps exist.
+    /// The name of the current bitmaps; empty until they exist.
     checkpoint: String,
 }
 
@@ -67,6 +70,15 @@ fn wait(
         std::thread::sleep(POLL);
     }
     Ok(())
+}
+
+fn new_checkpoint() -> String {
+    uuid::Uuid::new_v4().simple().to_string()
+}
+
+/// Runs QMP actions at one instant, all or none.
+fn transact(source: &mut Hypervisor, actions: impl IntoIterator<Item = Value>) -> Result<(), Failure> {
+    source.qmp("transaction", json!({ "actions": Vec::from_iter(actions) })).map(drop)
 }
 
 fn find_nodes(source: &mut Hypervisor, disks: &[Disk]) -> Result<Vec<Node>, Failure> {
@@ -105,6 +117,20 @@ impl Node {
         ["recording", "pending"].map(|role| format!("{BITMAP_PREFIX}{checkpoint}-{}-{role}", self.index))
     }
 
+    /// Returns the actions that create the recording bitmap, and the pending one, which records nothing.
+    fn add_bitmaps(&self, checkpoint: &str) -> [Value; 2] {
+        let [recording, pending] = self.bitmap_names(checkpoint);
+        [(recording, false), (pending, true)].map(|(name, disabled)| {
+            let data =
+                json!({ "node": self.name, "name": name, "disabled": disabled, "granularity": 64 << 10 });
+            json!({ "type": "block-dirty-bitmap-add", "data": data })
+        })
+    }
+
+    fn remove_bitmap(&self, name: &str) -> Value {
+        json!({ "type": "block-dirty-bitmap-remove", "data": { "node": self.name, "name": name } })
+    }
+
     fn log(&self) -> String {
         format!("{LOG_PREFIX}{}", self.index)
     }
@@ -125,7 +151,7 @@ impl Tracker {
         self.nodes.iter().filter(|node| !node.is_firmware)
     }
 
-    /// Continues from a checkpoint, unless a restart of QEMU or a new top image has discarded its bitmaps.
+    /// Continues from a checkpoint, unless a restart, a rollback or a new top image has discarded its bitmaps.
     pub fn resume(&mut self, checkpoint: &str) -> bool {
         let is_known =
             self.disks().all(|node| node.bitmap_names(checkpoint).iter().all(|it| node.bitmaps.contains(it)));
@@ -142,6 +168,7 @@ impl Tracker {
         pass: &mut Pass,
         shut_down: bool,
     ) -> Result<bool, Failure> {
+        self.remove_bitmaps_of_other_checkpoints(source)?;
         if self.checkpoint.is_empty() {
             self.begin_tracking(source, pass)?;
         }
@@ -157,27 +184,60 @@ impl Tracker {
         }
         self.start_logs(source)?;
         self.round(source, pass)?;
-        let logs = if shut_down { self.stop_guest(source)? } else { Some(self.stop_logs(source)?) };
+        let logs = if shut_down {
+            let logs = self.stop_guest(source)?;
+            // The bitmaps have ended with QEMU, and can't be renamed.
+            self.checkpoint.clear();
+            pass.flush(&self.checkpoint)?;
+            logs
+        } else {
+            let logs = self.stop_logs(source)?;
+            self.next_checkpoint(source, pass)?;
+            Some(logs)
+        };
         let Some(logs) = logs else { return Ok(false) };
         logs.into_iter().enumerate().try_for_each(|(index, log)| pass.copy(index, log))?;
         pass.flush(&self.checkpoint).map(|()| true)
     }
 
+    /// Removes the bitmaps that an interrupted pass or a rollback has left.
+    fn remove_bitmaps_of_other_checkpoints(&self, source: &mut Hypervisor) -> Result<(), Failure> {
+        let removals = self.disks().flat_map(|node| {
+            let current = node.bitmap_names(&self.checkpoint);
+            node.bitmaps
+                .iter()
+                .filter(move |name| !current.contains(name))
+                .map(|name| node.remove_bitmap(name))
+        });
+        transact(source, removals)
+    }
+
+    /// Compares all blocks. The pool gets no checkpoint yet, because a snapshot may be taken during the comparison.
     fn begin_tracking(&mut self, source: &mut Hypervisor, pass: &mut Pass) -> Result<(), Failure> {
-        self.checkpoint = uuid::Uuid::new_v4().simple().to_string();
+        self.checkpoint = new_checkpoint();
         for node in self.disks() {
-            for name in &node.bitmaps {
-                source.qmp("block-dirty-bitmap-remove", json!({ "node": node.name, "name": name }))?;
-            }
-            for (name, disabled) in node.bitmap_names(&self.checkpoint).into_iter().zip([false, true]) {
-                source.qmp(
-                    "block-dirty-bitmap-add",
-                    json!({ "node": node.name, "name": name, "disabled": disabled, "granularity": 64 << 10 }),
-                )?;
-            }
+            transact(source, node.add_bitmaps(&self.checkpoint))?;
             self.read(source, node, None, |disk| pass.compare(node.index, disk))?;
         }
-        pass.flush(&self.checkpoint)
+        Ok(())
+    }
+
+    /// Replaces the bitmaps with new ones, in which all their bits are pending.
+    fn next_checkpoint(&mut self, source: &mut Hypervisor, pass: &mut Pass) -> Result<(), Failure> {
+        let previous = std::mem::replace(&mut self.checkpoint, new_checkpoint());
+        let replacements = self.disks().flat_map(|node| {
+            let [_, pending] = node.bitmap_names(&self.checkpoint);
+            let data =
+                json!({ "node": node.name, "target": pending, "bitmaps": node.bitmap_names(&previous) });
+            let merge = json!({ "type": "block-dirty-bitmap-merge", "data": data });
+            node.add_bitmaps(&self.checkpoint).into_iter().chain([merge])
+        });
+        transact(source, replacements)?;
+        // Both sets of bitmaps are valid until the pool has the new name, so an interruption here costs nothing.
+        pass.flush(&self.checkpoint)?;
+        let removals =
+            self.disks().flat_map(|node| node.bitmap_names(&previous).map(|name| node.remove_bitmap(&name)));
+        transact(source, removals)
     }
 
     /// Exports a disk read-only for the duration of `consume`; with a bitmap, only its dirty blocks.
@@ -204,13 +264,11 @@ impl Tracker {
     }
 
     /// Copies the blocks that are dirty now, and returns their bytes.
-    fn round(&self, source: &mut Hypervisor, pass: &mut Pass) -> Result<u64, Failure> {
+    fn round(&mut self, source: &mut Hypervisor, pass: &mut Pass) -> Result<u64, Failure> {
         let before = pass.sent_bytes;
+        self.next_checkpoint(source, pass)?;
         for node in self.disks() {
-            let [recording, pending] = node.bitmap_names(&self.checkpoint);
-            let merge = json!({ "type": "block-dirty-bitmap-merge", "data": { "node": node.name, "target": pending, "bitmaps": [recording] } });
-            let clear = json!({ "type": "block-dirty-bitmap-clear", "data": { "node": node.name, "name": recording } });
-            source.qmp("transaction", json!({ "actions": [merge, clear] }))?;
+            let [_, pending] = node.bitmap_names(&self.checkpoint);
             self.read(source, node, Some(&pending), |changes| pass.copy(node.index, changes))?;
             pass.flush(&self.checkpoint)?;
             source.qmp("block-dirty-bitmap-clear", json!({ "node": node.name, "name": pending }))?;
@@ -219,6 +277,8 @@ impl Tracker {
     }
 
     /// Starts the mirrors. QEMU refuses one if its node is no longer the top image, or has another size.
+    ///
+    /// A log needs no record of discards: the mirror's filter node ignores them, so they don't reach the disk either.
     fn start_logs(&self, source: &mut Hypervisor) -> Result<(), Failure> {
         for node in self.disks() {
             let log = node.log();
