@@ -22,6 +22,9 @@ struct Tally {
 impl Tally {
     /// Reports one object's failure. Returns `Break` for a failure that would affect all other objects too.
     fn note(&mut self, failure: Failure, session: &Session) -> ControlFlow<Failure> {
+        if failure.reason == crate::client::dry_run::COLLECTED {
+            return ControlFlow::Continue(());
+        }
         let is_for_all = matches!(failure.exit, Exit::NoQuorum | Exit::TimedOut | Exit::Denied);
         if self.objects == 1 || is_for_all {
             return ControlFlow::Break(failure);

@@ -11,6 +11,9 @@ use std::io::{self, IsTerminal as _, Write as _};
 /// # Errors
 /// Fails if the operator declines or standard input is not a terminal.
 pub async fn confirm(object: &str, question: &str) -> Result<(), Failure> {
+    if crate::client::dry_run::is_running() {
+        return Ok(());
+    }
     if !io::stdin().is_terminal() {
         return Err(Failure::new(
             Exit::Usage,

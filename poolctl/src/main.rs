@@ -29,6 +29,7 @@ mod complete;
 mod config;
 mod confirm;
 mod deadline;
+mod dry_run;
 mod failure;
 mod freshness;
 mod idempotent;

@@ -2,7 +2,10 @@
 
 use crate::{
     broken_pipe, cells,
-    cli::{Cli, Noun, conventions::ListOptions},
+    cli::{
+        Cli, Noun,
+        conventions::{self, ListOptions},
+    },
     client::{Client, is_change, timed_out},
     commands::{
         admin::{oidc, pool, support, upgrade, user, version, web},
@@ -18,7 +21,7 @@ use crate::{
         vm::{self, console, ssh_keys},
         volume::{self, snapshot},
     },
-    complete, config, deadline,
+    complete, config, deadline, dry_run,
     failure::{Exit, Failure},
     freshness, manual,
     output::{self, Format, Output, warning},
@@ -55,7 +58,7 @@ pub async fn run(cli: Cli, matches: &ArgMatches) -> Result<(), Failure> {
         }
         _ => {}
     }
-    let (made, creates_volumes) = (noun.made(), noun.creates_volumes());
+    let (made, creates_volumes) = (noun.made(), noun.creates_volumes() && !conventions::is_dry_run(matches));
     if let Some(made) = &made {
         made.check()?;
     }
@@ -70,6 +73,9 @@ pub async fn run(cli: Cli, matches: &ArgMatches) -> Result<(), Failure> {
     let command = async {
         match list.watch {
             true => broken_pipe::while_read(watch::run(&mut session, again)).await,
+            false if conventions::is_dry_run(matches) => {
+                dry_run::run(&mut session, async |session| Box::pin(dispatch(noun, session)).await).await
+            }
             false => Box::pin(dispatch(noun, &mut session)).await,
         }
     };

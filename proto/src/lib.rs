@@ -4,6 +4,7 @@
 //! state are deliberately not here; they belong to the crate that owns the state.
 
 mod code;
+mod dry_run;
 mod json;
 mod nic_options;
 pub mod tls;
@@ -20,4 +21,5 @@ pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descrip
 pub const AGE_HEADER: &str = "pool-state-age-ms";
 
 pub use code::code_name;
+pub use dry_run::{DRY_RUN_METHODS, has_dry_run};
 pub use types::*;

@@ -22,6 +22,12 @@ pub enum Feature {
     DeferredUnplug,
     /// The pool reports firewall policies that are not in force, and volumes that write to a single copy.
     ProtectionReports,
+    /// Events name their user and the changed values, and routine events don't displace the others.
+    AttributedEvents,
+    /// A backup has its VM's whole firewall and its private networks, and a clone keeps its present password.
+    FaithfulCopies,
+    /// A private network can't have the subnet of a host.
+    CheckedPrivateSubnets,
 }
 
 impl Feature {
@@ -34,7 +40,10 @@ impl Feature {
             | Self::EventCauses
             | Self::FolderVolumes
             | Self::DeferredUnplug
-            | Self::ProtectionReports => 8,
+            | Self::ProtectionReports
+            | Self::AttributedEvents
+            | Self::FaithfulCopies
+            | Self::CheckedPrivateSubnets => 8,
         }
     }
 }

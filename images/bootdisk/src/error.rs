@@ -42,7 +42,7 @@ pub enum DiskBootError {
     #[error("the disk's {kind} partition table is unusable: {cause}; name a kernel with --kernel")]
     Partitions { kind: &'static str, cause: String },
     /// No readable file system contains a kernel.
-    #[error("the disk has no kernel that can be read ({}); name one with `poolctl vm create --kernel`", .looked.join(", "))]
+    #[error("the disk has no kernel that can be read ({}); choose a kernel image in the VM's settings (`--kernel`)", .looked.join(", "))]
     NoKernel { looked: Vec<String> },
     /// A file that the boot menu names is missing or damaged.
     #[error("{path} of {place} can't be read: {cause}")]
@@ -52,13 +52,13 @@ pub enum DiskBootError {
     TooLarge { place: String, path: String, bytes: u64, max: u64 },
     /// The root file system can't be determined.
     #[error(
-        "{kernel} of {place} is a kernel, but its root file system is not specified; specify it with `poolctl vm create \
-         --cmdline root=…`"
+        "{kernel} of {place} is a kernel, but its root file system is not specified; add it to the kernel command \
+         line in the VM's settings (`--cmdline root=…`)"
     )]
     NoRoot { place: String, kernel: String },
     /// A packaged kernel lacks the initrd that it needs to mount the root file system.
     #[error(
-        "{kernel} of {place} is a kernel, but its initrd is neither beside it nor in a /boot; name both with `poolctl vm create --kernel … --initrd …`"
+        "{kernel} of {place} is a kernel, but its initrd is neither beside it nor in a /boot; choose both images in the VM's settings (`--kernel … --initrd …`)"
     )]
     NoInitrd { place: String, kernel: String },
     /// The in-memory copy of a kernel or initrd can't be created.

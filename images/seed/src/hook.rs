@@ -1,5 +1,5 @@
-//! The script that cloud-init runs in the guest at every boot. It does what cloud-init has no setting for: it removes SSH keys, and it
-//! enables DHCP on NICs that the seed does not list.
+//! The script that cloud-init runs in the guest at every boot. It does what cloud-init has no setting for: it removes SSH keys, keeps a
+//! clone's passwords, and enables DHCP on NICs that the seed does not list.
 
 use crate::Seed;
 
@@ -32,7 +32,12 @@ pub(crate) fn every_boot(seed: &Seed) -> String {
         format!("reset_keys {} {} {}\n", quoted(user), quoted(&stamp), quoted(&ssh_keys.join("\n")))
     };
     let resets: String = seed.key_resets.iter().map(reset).collect();
-    format!("{}\n{resets}{network}\nexit 0\n", include_str!("hook.sh"))
+    // The script of other guests stays as it was, since a running guest may still read its seed disk.
+    let passwords = match seed.keeps_passwords {
+        true => format!("{}keep_passwords {}\n", include_str!("passwords.sh"), quoted(&seed.instance_id)),
+        false => String::new(),
+    };
+    format!("{}\n{resets}{passwords}{network}\nexit 0\n", include_str!("hook.sh"))
 }
 
 /// Returns a script that reruns the cloud-init boot hook late in a guest's first boot, after cloud-init has created the

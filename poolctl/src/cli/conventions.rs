@@ -19,8 +19,47 @@ const SYNONYMS: [(&str, &str); 6] = [
     ("revert", "rollback"),
 ];
 
+/// ID of the option `--dry-run` that the pool answers. Some other commands have one of their own.
+const DRY_RUN: &str = "pool-dry-run";
+
+/// The nouns, each with those of its commands that have that option.
+const DRY_RUNS: &[(&str, &str)] = &[
+    ("backup", "restore"),
+    ("cluster", "delete"),
+    ("container", "delete"),
+    ("disk", "remove"),
+    ("firewall", "set delete"),
+    ("group", "delete"),
+    ("host", "drain remove confirm-dead"),
+    ("image", "delete"),
+    ("lost-found", "delete"),
+    ("net", "set delete"),
+    ("notification", "delete"),
+    ("plan", "set delete"),
+    ("registry", "delete"),
+    ("secret", "delete"),
+    ("snapshot", "delete"),
+    ("ssh-key", "delete"),
+    ("target", "remove"),
+    ("template", "create delete"),
+    ("trash", "purge"),
+    ("user", "delete"),
+    ("vm", "stop reboot revert delete delete-snapshot"),
+    ("volume", "resize revert recover delete"),
+];
+
+/// Returns whether a command line has that option.
+pub fn is_dry_run(matches: &ArgMatches) -> bool {
+    match matches.subcommand() {
+        Some((_, below)) => is_dry_run(below),
+        None => matches!(matches.try_get_one(DRY_RUN), Ok(Some(true))),
+    }
+}
+
 /// Adds the shared aliases and options to all commands below `noun`.
 pub fn apply(noun: Command) -> Command {
+    let tried =
+        DRY_RUNS.iter().find(|(name, _)| *name == noun.get_name()).map_or("", |(_, commands)| commands);
     // A group has both commands, and its `remove` only removes members.
     let deletion = if noun.find_subcommand("delete").is_some() { "delete" } else { "remove" };
     // Where `add` stands beside `create`, it adds members, and `remove` must not delete the whole object.
@@ -37,6 +76,10 @@ pub fn apply(noun: Command) -> Command {
             name if name == deletion || name == "revoke" => command.visible_alias("rm"),
             _ => command,
         };
+        if tried.split(' ').any(|name| name == command.get_name()) {
+            let option = Arg::new(DRY_RUN).long("dry-run").action(ArgAction::SetTrue);
+            return command.arg(option.help("Print the consequences, and change nothing"));
+        }
         if LISTS.contains(&command.get_name()) { command.args(list_arguments()) } else { apply(command) }
     })
 }

@@ -1,6 +1,7 @@
 //! Opens mTLS connections to hosts. Several hosts are tried concurrently with staggered starts, and the first to
 //! connect wins.
 
+use super::dry_run::Gate;
 use crate::{
     config::Config,
     failure::{Exit, Failure},
@@ -13,11 +14,11 @@ use tonic::{
     Request, Status,
     metadata::{Ascii, MetadataValue},
     service::{Interceptor, interceptor::InterceptedService},
-    transport::{Certificate, Channel as Connection, ClientTlsConfig, Endpoint, Identity},
+    transport::{Certificate, ClientTlsConfig, Endpoint, Identity},
 };
 
 /// A connection that carries the operator's token, if there is one.
-pub type Channel = InterceptedService<Connection, Bearer>;
+pub type Channel = InterceptedService<Gate, Bearer>;
 
 /// Failure of one attempt at a call.
 pub enum Attempt {
@@ -107,13 +108,13 @@ impl Connector {
     /// Returns a channel for an upload or download, which connects at its first use.
     pub fn for_transfer(&self, address: SocketAddr) -> Option<Channel> {
         let endpoint = self.endpoint(address).ok()?.keep_alive_timeout(TRANSFER_KEEP_ALIVE_LIMIT);
-        Some(InterceptedService::new(endpoint.connect_lazy(), self.bearer.clone()))
+        Some(InterceptedService::new(Gate(endpoint.connect_lazy()), self.bearer.clone()))
     }
 
     async fn connect(&self, address: SocketAddr) -> (SocketAddr, Result<Channel, Failure>) {
         let attempt = async { self.endpoint(address)?.connect().await };
         let result = match tokio::time::timeout(CONNECT_LIMIT, attempt).await {
-            Ok(Ok(channel)) => Ok(InterceptedService::new(channel, self.bearer.clone())),
+            Ok(Ok(channel)) => Ok(InterceptedService::new(Gate(channel), self.bearer.clone())),
             Ok(Err(error)) => Err(failure_of_connection(address, &error)),
             Err(_) => Err(unreachable_host(address, format!("no answer within {CONNECT_LIMIT:?}"))),
         };

@@ -15,6 +15,7 @@
 //! for the leader, because any host forwards requests.
 
 mod connect;
+pub mod dry_run;
 mod forward;
 
 #[cfg(test)]

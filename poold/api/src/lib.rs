@@ -18,6 +18,7 @@ pub mod migration;
 pub mod monitoring;
 pub mod network;
 pub mod placement;
+mod raw_decoder;
 pub mod reachability;
 pub mod rpc;
 pub mod template;

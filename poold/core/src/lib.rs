@@ -20,6 +20,7 @@ pub mod config;
 pub mod consensus;
 pub mod context;
 pub mod convert;
+pub mod dry_run;
 pub mod faults;
 pub mod hardware;
 pub mod identity;

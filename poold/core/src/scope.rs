@@ -45,10 +45,10 @@ pub fn spawn<T: Send + 'static>(future: impl Future<Output = T> + Send + 'static
     tokio::spawn(within(current(), Box::pin(future)))
 }
 
-/// Returns the state as the caller sees it.
+/// Returns the state as the caller sees it. In a [dry run](crate::dry_run), that is its draft.
 #[must_use]
 pub fn visible(state: Arc<PoolState>) -> Arc<PoolState> {
-    view(&current(), state)
+    view(&current(), crate::dry_run::state().unwrap_or(state))
 }
 
 /// Returns the state as `scope` sees it.

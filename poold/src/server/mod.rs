@@ -26,6 +26,7 @@ use poold_api::access::{AccessLayer, Authenticated};
 use poold_api::admin::pool::PoolApi;
 use poold_api::agent::Agents;
 use poold_api::host::service::HostApi;
+use poold_api::rpc::dry_run::DryRunApi;
 use poold_api::rpc::errors::ErrorLayer;
 use poold_api::rpc::freshness::AgeLayer;
 use poold_api::rpc::refusals::RefusalLayer;
@@ -36,6 +37,7 @@ use poold_core::faults::CallFaultsLayer;
 use poold_core::identity::SharedIdentity;
 use poold_host::lease::LeaderHandle;
 use proto::limits::GRPC_MESSAGE_BYTES_MAX;
+use proto::v1::dry_run_service_server::DryRunServiceServer;
 use proto::v1::host_service_server::HostServiceServer;
 use proto::v1::pool_service_server::PoolServiceServer;
 use proto::v1::raft_service_server::RaftServiceServer;
@@ -183,6 +185,8 @@ pub fn spawn(options: ServerOptions, shutdown: CancellationToken) -> Result<Runn
         .add_service(reflection)
         .add_service(older_reflection);
     let consensus = options.consensus;
+    let dry_runs = DryRunServiceServer::new(DryRunApi::new(consensus.clone(), routes.clone()));
+    let routes = routes.add_service(dry_runs);
     consensus.set_serving();
     let health = health::report(consensus.clone(), reporter);
     let access = AccessLayer::new(consensus.clone());

@@ -13,7 +13,7 @@
 
 use crate::{
     GovernRejection, PoolState, Rejection,
-    command::{BackupCommand, Command, FirewallCommand, NetworkCommand, VmCommand},
+    command::{BackupCommand, Command, FirewallCommand, NetworkCommand, RestoredVm, VmCommand},
     limits::{TEMPLATES_MAX, TEMPLATES_WITH_IMAGES_MAX, VM_DISKS_MAX, VM_MMIO_DISKS_MAX},
     replay::OldRule,
     spec::{PciBus, VmSpec},
@@ -84,6 +84,16 @@ impl PoolState {
     }
 }
 
+impl RestoredVm {
+    /// Returns whether the VM has anything that the previous release would not understand.
+    #[must_use]
+    pub fn needs_level_8(&self) -> bool {
+        let has_selected_sets = self.rule_sets.iter().any(|set| !self.spec.firewall.contains(&set.name));
+        let keeps_passwords = self.spec.seed.as_ref().is_some_and(|seed| seed.keeps_passwords);
+        has_selected_sets || keeps_passwords || self.is_foreign || !self.peer_sets.is_empty()
+    }
+}
+
 impl Command {
     /// Returns the feature that this command needs, if a pool at the oldest running level doesn't accept it. A test
     /// checks that every command that the previous release doesn't know has one.
@@ -103,6 +113,12 @@ impl Command {
                 if vm.spec.mounts().any(|mount| !mount.folder_digest.is_empty()) =>
             {
                 Some(Feature::FolderVolumes)
+            }
+            Self::Backup(BackupCommand::Restored { vm: Some(vm), .. }) if vm.needs_level_8() => {
+                Some(Feature::FaithfulCopies)
+            }
+            Self::Network(NetworkCommand::CreatePrivate { change, .. }) if !change.owner.is_empty() => {
+                Some(Feature::FaithfulCopies)
             }
             _ => self.at_level_7().map(|_| Feature::CombinedVmOptions),
         }

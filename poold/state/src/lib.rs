@@ -36,6 +36,7 @@ pub mod resolve;
 
 pub mod alerts;
 pub mod command;
+mod differences;
 pub mod entry;
 pub mod features;
 pub mod form;
@@ -51,7 +52,7 @@ pub mod spec;
 pub mod state;
 pub mod stored;
 
-pub use analysis::{capacity, explain, quorum, shutdown};
+pub use analysis::{capacity, consequences, explain, quorum, shutdown};
 pub use apply::placement::balance;
 pub use apply::{DrainBlocker, DrainPlan, PlacementPurpose, Rank, Reserved};
 pub use command::Command;

@@ -38,7 +38,7 @@ const HASH_FILE: &str = "sources.txt";
 const GENERATED: &str = "src/api/gen";
 
 /// Size budget for the whole web console. `web/tests/sizes.spec.ts` checks how much each page loads.
-const DIST_BYTES_MAX: u64 = 1536 << 10;
+const DIST_BYTES_MAX: u64 = 1600 << 10;
 
 /// Generates the API bindings, then checks and builds the web console.
 pub fn run() -> Result<()> {

@@ -125,6 +125,15 @@ fn the_default_user_logs_in_with_a_password_beside_keys_and_other_users() {
 }
 
 #[test]
+fn a_clone_keeps_the_password_that_was_changed_in_its_original() {
+    let clone =
+        Seed { instance_id: "clone".to_owned(), password_hash: None, keeps_passwords: true, ..seed() };
+    let change = "echo alice:newer | chpasswd; echo alice newer > /root/login";
+    let [_, clone] = Guest::boot([("", &seed()), (change, &clone)]);
+    assert_eq!((clone.get("instance"), clone.get("login")), ("clone", "accepted\nrefused"));
+}
+
+#[test]
 fn root_can_be_the_one_who_logs_in() {
     let guest = Guest::set_up(&Seed { user: Some("root".to_owned()), user_data: Vec::new(), ..seed() });
     assert_eq!(guest.get("keys of root"), KEY);

@@ -34,6 +34,7 @@ pub fn seed() -> Seed {
         nics: nics(),
         network_changed: false,
         key_resets: Vec::new(),
+        keeps_passwords: false,
     }
 }
 

@@ -66,6 +66,7 @@ pub async fn run(arguments: &RestoreArguments, session: &mut Session) -> Result<
             warning(&format!(
                 "volume {name} has a later backup than its VM; `poolctl backup restore volume/{name}@latest --replace` restores it"
             ));
+            is_complete = false;
         }
     }
     if count == 0 {

@@ -4,7 +4,7 @@ use super::startup;
 use crate::{
     batch,
     cells::{bytes, timestamp},
-    client::{Client, call, new_meta},
+    client::{Client, call, dry_run, new_meta},
     commands::vm::{
         self, container,
         list::Filter,
@@ -94,9 +94,9 @@ pub async fn run(command: LifecycleCommand, session: &mut Session) -> Result<(),
                     check_roots(&vm, &session.client).await?;
                 }
                 if force && vm.state != "stopped" && !vm.protected {
-                    stop(&vm, &session.client).await?;
+                    dry_run::proceed(stop(&vm, &session.client).await)?;
                 }
-                if volumes { delete_with_volumes(name, session).await } else { delete(name, session).await }
+                if volumes { delete_with_volumes(name, session).await } else { delete(vm, session).await }
             };
             batch::each(session, containers.names, each).await
         }
@@ -179,20 +179,28 @@ async fn stop(vm: &v1::Vm, client: &Client) -> Result<(), Failure> {
     }
 }
 
-async fn delete(vm: String, session: &mut Session) -> Result<(), Failure> {
-    let vm =
-        call!(session.client, VmServiceClient, delete, v1::VmChangeRequest { meta: new_meta(), vm }).await?;
+async fn delete(found: v1::Vm, session: &mut Session) -> Result<(), Failure> {
+    let request = v1::VmChangeRequest { meta: new_meta(), vm: found.name.clone() };
+    let vm = match call!(session.client, VmServiceClient, delete, request).await {
+        Err(failure) if failure.reason == dry_run::COLLECTED => found,
+        deleted => deleted?,
+    };
     // The own disks include the roots from before updates.
     let roots = roots(&vm);
     for root in &roots {
         let request = v1::DeleteVolumeRequest { meta: new_meta(), volume: root.clone() };
-        call!(session.client, VolumeServiceClient, delete, request).await.map_err(|failure| {
-            let cause =
-                format!("container {} is deleted, but not its root disk: {}", vm.name, failure.headline());
-            Failure { cause, ..failure }
-        })?;
+        dry_run::proceed(call!(session.client, VolumeServiceClient, delete, request).await).map_err(
+            |failure| {
+                let cause = format!(
+                    "container {} is deleted, but not its root disk: {}",
+                    vm.name,
+                    failure.headline()
+                );
+                Failure { cause, ..failure }
+            },
+        )?;
     }
-    report_deletion(&vm, &roots, session)
+    if dry_run::is_running() { Ok(()) } else { report_deletion(&vm, &roots, session) }
 }
 
 async fn delete_with_volumes(vm: String, session: &mut Session) -> Result<(), Failure> {

@@ -77,6 +77,9 @@ pub async fn run(command: AlertCommand, session: &mut Session) -> Result<(), Fai
                 duration_ms: u64::try_from(duration.as_millis()).unwrap_or(u64::MAX),
             };
             let silence = call!(session.client, SilenceServiceClient, create, request).await?;
+            if !silence.warning.is_empty() {
+                crate::output::warning(&format!("warning: {}", silence.warning));
+            }
             let sentence =
                 format!("silence {} created; it ends at {}", silence.id, timestamp(silence.ends_ms));
             session.output.changed(&silence, &sentence)

@@ -127,6 +127,15 @@ impl Cursor {
     }
 }
 
+/// Returns an event's message, with its changes and its user.
+fn sentence(event: &Event) -> String {
+    let user = Some(&event.user).filter(|user| !user.is_empty()).map(|user| format!("user: {user}"));
+    match Vec::from_iter(event.changes.iter().cloned().chain(user)).join("; ").as_str() {
+        "" => event.message.clone(),
+        details => format!("{} ({details})", event.message),
+    }
+}
+
 impl Object for v1::Event {
     const KIND: &'static str = "Event";
     const COLUMNS: &'static [&'static str] = &["TIME", "REVISION", "EVENT", "OBJECT", "MESSAGE"];
@@ -142,7 +151,7 @@ impl Object for v1::Event {
             self.revision.to_string(),
             self.kind.clone(),
             self.object.clone(),
-            self.message.clone(),
+            crate::cells::printable(&sentence(self)),
             self.ordinal.to_string(),
         ]
     }

@@ -55,6 +55,33 @@ impl Object for v1::Volume {
         ];
         labels::with_cells(row, (&self.labels, self.protected, &self.description))
     }
+
+    fn details(&self) -> Vec<(&'static str, String)> {
+        let io = self.io.unwrap_or_default();
+        let means =
+            [("read", io.read_latency_us), ("write", io.write_latency_us), ("flush", io.flush_latency_us)];
+        let latencies = means
+            .iter()
+            .filter_map(|(request, us)| Some(format!("{request} {:.2} ms", (*us)? as f64 / 1000.0)));
+        let rows = [
+            ("LATENCY", Vec::from_iter(latencies).join(", ")),
+            (
+                "IOPS LIMIT",
+                Some(self.operations_per_s_max)
+                    .filter(|max| *max > 0)
+                    .map(|max| max.to_string())
+                    .unwrap_or_default(),
+            ),
+            (
+                "BANDWIDTH LIMIT",
+                Some(self.bytes_per_s_max)
+                    .filter(|max| *max > 0)
+                    .map(|max| bytes(max) + "/s")
+                    .unwrap_or_default(),
+            ),
+        ];
+        rows.into_iter().filter(|(_, value)| !value.is_empty()).collect()
+    }
 }
 
 /// Formats a volume's health, adding `damaged` if it has damaged blocks as well as missing replicas.

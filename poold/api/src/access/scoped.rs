@@ -18,6 +18,7 @@ const ALLOWED: Calls = &[
     ("ContainerImageService", "Pull Import"),
     ("ConsoleService", "Log Previous Follow Type Screen ScreenInput"),
     ("ContainerService", "Update"),
+    ("DryRunService", "Run"),
     ("EventService", "List Watch"),
     ("ExecService", "Logs Start Read Write Close"),
     ("FiguresService", "History"),

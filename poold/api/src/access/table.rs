@@ -33,6 +33,8 @@ pub(super) const PUBLIC: &[(&str, Methods)] = &[
         &[("Create", ADMIN), ("Set", ADMIN), ("List", VIEW), ("Test", ADMIN), ("Delete", ADMIN)],
     ),
     ("pool.v1.SilenceService", &[("Create", OPERATE), ("List", VIEW), ("Delete", OPERATE)]),
+    // Each of its calls is checked by itself.
+    ("pool.v1.DryRunService", &[("Run", VIEW)]),
     ("pool.v1.LiveService", &[("Watch", VIEW)]),
     ("pool.v1.FiguresService", &[("History", VIEW)]),
     // `Login` and `Continue` need no credentials, because their caller has not logged in yet.

@@ -118,7 +118,8 @@ fn each_role_may_do_what_its_name_says_and_no_more() {
             "History",
         ];
         let own = own.contains(&method.as_str()) || service.ends_with("SessionService");
-        let viewer = !admin && looks.contains(&method.as_str()) || own || joins;
+        let viewer =
+            !admin && looks.contains(&method.as_str()) || service.ends_with("DryRunService") || own || joins;
         assert_eq!(may(User(Role::Viewer)), viewer, "{name}");
     }
 }

@@ -18,6 +18,12 @@ pub(super) fn target(state: &PoolState, target: &BackupTarget) -> v1::BackupTarg
             None => "the host has not tried it yet".to_owned(),
         },
     });
+    // The view of a limited role lacks that repository, but still has its key.
+    let mut pool_keys =
+        state.backup_sources.get(&pool_state::state::BackupSource::Pool).into_iter().flatten();
+    let has_pool_backup = pool_keys.any(|key| {
+        key.target == target.id && state.backup_repositories.get(key).is_none_or(|it| it.last_ms > 0)
+    });
     let storage = match target.location {
         Location::Folder { .. } => "folder",
         Location::S3 { .. } => "s3",
@@ -34,6 +40,7 @@ pub(super) fn target(state: &PoolState, target: &BackupTarget) -> v1::BackupTarg
         repositories: repositories().count() as u32,
         stored_bytes: repositories().map(|it| it.stored_bytes).fold(0, u64::saturating_add),
         created_ms: target.created_ms,
+        has_pool_backup,
     }
 }
 

@@ -55,6 +55,28 @@ fn retention(rules: Option<v1::BackupRetention>) -> Retention {
     Retention { last, hourly, daily, weekly, monthly, yearly }
 }
 
+/// Returns `present` with the named fields of `new`.
+pub(super) fn with_fields(
+    mut present: v1::BackupPlanSpec,
+    new: v1::BackupPlanSpec,
+    fields: &[String],
+) -> Result<v1::BackupPlanSpec, Status> {
+    macro_rules! copy {
+        ($field:expr, $($name:ident)+) => {{
+            // A new field of the message does not compile until it is listed here.
+            let v1::BackupPlanSpec { $($name),+ } = &new;
+            match $field {
+                $(stringify!($name) => present.$name.clone_from($name),)+
+                other => return Err(unknown(other, "a field of a plan", "use the names of `BackupPlanSpec`")),
+            }
+        }};
+    }
+    for field in fields {
+        copy!(field.as_str(), target all vms groups volumes except at days every_ms timezone keep test paused selector everything copy_target copy_keep);
+    }
+    Ok(present)
+}
+
 /// Resolves and parses the settings of a request.
 pub(super) fn settings(state: &PoolState, spec: &v1::BackupPlanSpec) -> Result<Box<PlanSettings>, Status> {
     let zone = if spec.timezone.is_empty() { Some(TimeZone::system()) } else { time_zone(&spec.timezone) };

@@ -1,7 +1,7 @@
 //! The gRPC service `BackupPlanService`.
 
 use super::{
-    plan_spec::{settings, view},
+    plan_spec::{settings, view, with_fields},
     scheduler,
 };
 use crate::{
@@ -31,7 +31,7 @@ impl BackupPlanApi {
 impl BackupPlanService for BackupPlanApi {
     async fn create(&self, request: Request<BackupPlanRequest>) -> Result<Response<BackupPlan>, Status> {
         let principal = require_user(&request)?;
-        let BackupPlanRequest { meta, name, spec } = request.into_inner();
+        let BackupPlanRequest { meta, name, spec, .. } = request.into_inner();
         let settings = settings(&*self.context.read().await?, &spec.unwrap_or_default())?;
         let command = BackupCommand::CreatePlan { name: name.clone(), settings };
         let (_, state) = self.context.change(&principal, meta, command.into()).await?;
@@ -40,7 +40,7 @@ impl BackupPlanService for BackupPlanApi {
 
     async fn set(&self, request: Request<BackupPlanRequest>) -> Result<Response<BackupPlan>, Status> {
         let principal = require_user(&request)?;
-        let BackupPlanRequest { meta, name, spec } = request.into_inner();
+        let BackupPlanRequest { meta, name, spec, fields } = request.into_inner();
         let state = self.context.read().await?;
         let plan = found(state.resolve_backup_plan(&name))?.id;
         // A client that does not know these settings must not clear them.
@@ -48,6 +48,9 @@ impl BackupPlanService for BackupPlanApi {
             spec.unwrap_or_default(),
             view(&state, found(state.backup_plan(plan))?).spec.unwrap_or_default(),
         );
+        if !fields.is_empty() {
+            spec = with_fields(present.clone(), spec, &fields)?;
+        }
         spec.everything = spec.everything.or(present.everything);
         spec.copy_target = spec.copy_target.or(present.copy_target);
         spec.copy_keep = spec.copy_keep.or(present.copy_keep);

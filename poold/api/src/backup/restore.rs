@@ -4,10 +4,13 @@ use super::lookup::Found;
 use crate::views::found;
 use backup_protocol::{BackupContent, DISK_PREFIX, Part};
 use pool_state::{
-    PoolState,
-    state::{BackupSource, BackupTarget, ORIGINAL_POOL, RestoreOptions},
+    Command, PoolState,
+    command::RestoredVm,
+    features::Feature,
+    scope::HIDDEN,
+    state::{BackupSource, BackupTarget, NicSpec, ORIGINAL_POOL, RestoreOptions, RuleSet},
 };
-use poold_core::status::detailed;
+use poold_core::{clock::pool_ms, status::detailed};
 use poold_host::backup::settings::{Manifest, Translated};
 use proto::{ByteCount, v1::RestoreBackupRequest};
 use tonic::{Code, Status};
@@ -59,13 +62,21 @@ pub(super) fn default_name(
     Ok(present.and_then(|it| state.source_name(it).ok()).unwrap_or(&disk.name).to_owned())
 }
 
-/// Returns the options of the restore, and notes for the user.
+/// A restore that the pool would accept.
+pub(super) struct Plan {
+    pub options: RestoreOptions,
+    /// The commands that create the private networks that the pool lacks.
+    pub networks: Vec<Command>,
+    /// Sentences for the user.
+    pub notes: Vec<String>,
+}
+
 pub(super) fn plan(
     state: &PoolState,
     backup: &Found,
     manifest: &Manifest,
     request: &RestoreBackupRequest,
-) -> Result<(RestoreOptions, Vec<String>), Status> {
+) -> Result<Plan, Status> {
     let (disk, name) = (single_disk(manifest, request)?, &request.name);
     let content = manifest.description.content;
     let gives_way = |source| request.replace || (request.replace_lost && state.has_no_data(source));
@@ -81,7 +92,7 @@ pub(super) fn plan(
         }
         None => [&backup.repository.name, &manifest.description.name].contains(&name),
     };
-    let mut options = RestoreOptions {
+    let options = RestoreOptions {
         name: name.clone(),
         folder: disk.map(|disk| disk.folder.clone()),
         replace: vm.map(|it| it.id).filter(|id| gives_way(BackupSource::Vm(*id))),
@@ -91,6 +102,8 @@ pub(super) fn plan(
         is_original: is_original && !proto::Sabotage::IdentityLost.is_on(),
         discard_lost: request.replace_lost,
         skip_damaged: request.skip_damaged,
+        is_foreign: state.other_pool_of(&backup.repository).is_some()
+            && state.has_feature(Feature::FaithfulCopies),
     };
     if let Some(disk) = disk {
         if !request.networks.is_empty() {
@@ -100,46 +113,122 @@ pub(super) fn plan(
         let note = (options.replace_volume.is_some() && !state.replaces_lost(&options)).then(|| {
             format!("the present volume will be kept as {name}-old, with a number if that is taken")
         });
-        return Ok((options, Vec::from_iter(note)));
+        return Ok(Plan { options, networks: Vec::new(), notes: Vec::from_iter(note) });
     }
-    let warnings = guard_addresses(state, backup, manifest, &mut options);
-    let Translated { vm, mut notes } = manifest.settings.translate(state, &options)?;
-    notes.extend(warnings);
-    if options.replace.is_some() && !state.replaces_lost(&options) {
-        notes.push(format!(
-            "the present VM will be stopped, and kept as {name}-old, with a number if that is taken"
-        ));
+    let mut plan = Plan { options, networks: Vec::new(), notes: Vec::new() };
+    plan.follow_renamed_networks(state, backup, manifest);
+    let state = &plan.add_private_networks(state, manifest, request)?;
+    plan.guard_addresses(state, backup, manifest, request);
+    let Translated { vm, notes } = manifest.settings.translate(state, &plan.options)?;
+    if vm.needs_level_8() {
+        found(state.check_feature(Feature::FaithfulCopies))?;
+    }
+    plan.notes.extend(notes);
+    plan.notes.extend(further_rule_sets(state, manifest, &vm));
+    if plan.options.replace.is_some() && !state.replaces_lost(&plan.options) {
+        plan.notes
+            .push(format!("the present VM will be stopped, and kept as {}", state.free_vm_name(name, "old")));
     }
     let sizes: Vec<_> = manifest.disks().map(|disk| ByteCount(disk.size_bytes)).collect();
-    found(state.check_restore(content, &options, Some(&vm), &sizes))?;
-    Ok((options, notes))
+    found(state.check_restore(content, &plan.options, Some(&vm), &sizes))?;
+    Ok(plan)
 }
 
-/// Keeps a rehearsal off the networks of the pool that owns the target, and returns a note for each of them.
-fn guard_addresses(
-    state: &PoolState,
-    backup: &Found,
-    manifest: &Manifest,
-    options: &mut RestoreOptions,
-) -> Vec<String> {
-    let Ok(BackupTarget { name: target, foreign_owner: Some(owner), .. }) =
-        state.backup_target(backup.repository.key.target)
-    else {
-        return Vec::new();
-    };
-    let mut notes = Vec::new();
-    for name in manifest.settings.networks() {
-        if options.networks.contains_key(name)
-            || state.resolve_network(name).is_ok_and(|it| !it.link.is_lan())
-        {
-            continue;
+/// Returns a note for each rule set whose selector reaches the VM here, but did not reach its original.
+fn further_rule_sets(state: &PoolState, manifest: &Manifest, vm: &RestoredVm) -> Vec<String> {
+    let is_new =
+        |set: &&RuleSet| vm.rule_sets.iter().all(|saved| saved.name != set.name || saved.rules != set.rules);
+    let selecting = state
+        .rule_sets
+        .values()
+        .filter(|set| vm.is_foreign && set.selects(&manifest.settings.metadata.labels));
+    selecting
+        .filter(is_new)
+        .map(|set| format!("its labels also give it this pool's rule set {}", set.name))
+        .collect()
+}
+
+impl Plan {
+    /// Maps the networks that were renamed since this pool took the backup.
+    fn follow_renamed_networks(&mut self, state: &PoolState, backup: &Found, manifest: &Manifest) {
+        let own =
+            manifest.settings.network_ids().filter(|_| state.other_pool_of(&backup.repository).is_none());
+        for (id, name) in own {
+            if let Some(renamed) = state.networks.get(id).filter(|it| it.name != *name && it.name != HIDDEN) {
+                self.options.networks.entry(name.clone()).or_insert_with(|| renamed.name.clone());
+            }
         }
-        notes.push(if owner == ORIGINAL_POOL {
-options.networks.insert(name.clone(), String::new());
-format!("this counts as a rehearsal until target {target} is taken over, so the VM gets no NIC on {name}; `--net {name}=NETWORK` gives it one")
-} else {
-format!("the VM has the MAC and IP addresses of its original in pool {owner}; if that still runs, use `--net {name}=` or another network")
-});
     }
-    notes
+
+    /// Plans the private networks that the pool lacks, and returns the state with them.
+    fn add_private_networks(
+        &mut self,
+        state: &PoolState,
+        manifest: &Manifest,
+        request: &RestoreBackupRequest,
+    ) -> Result<PoolState, Status> {
+        let mut state = state.clone();
+        let saved = manifest.settings.surroundings.iter().flat_map(|it| &it.private_networks);
+        for (name, saved) in saved.filter(|(name, _)| !self.options.networks.contains_key(*name)) {
+            let refuse = |cause: &str| {
+                invalid(request, cause, &format!("choose a network with `--net {name}=NETWORK`"))
+            };
+            match state.resolve_network(name) {
+                Ok(present) if self.options.is_foreign && saved.is_more_closed_than(&state, present.id) => {
+                    return Err(refuse(&format!(
+                        "this pool's network {name} is more open than the VM's private one was"
+                    )));
+                }
+                Ok(_) => {}
+                Err(_) => {
+                    let (creation, note) = saved.creation(&state, name);
+                    let created = state.rehearse(Command::Network(creation.clone()), pool_ms());
+                    (state, _) = created
+                        .map_err(|cause| refuse(&format!("its network {name} can't be created: {cause}")))?;
+                    self.networks.push(Command::Network(creation));
+                    self.notes.push(note);
+                }
+            }
+        }
+        Ok(state)
+    }
+
+    /// Keeps a rehearsal off the networks of the pool that owns the target, and warns of the original's addresses.
+    fn guard_addresses(
+        &mut self,
+        state: &PoolState,
+        backup: &Found,
+        manifest: &Manifest,
+        request: &RestoreBackupRequest,
+    ) {
+        let Ok(BackupTarget { name: target, foreign_owner: Some(owner), .. }) =
+            state.backup_target(backup.repository.key.target)
+        else {
+            return;
+        };
+        for (id, name) in manifest.settings.network_ids() {
+            // A network that has only got a new name is still that of the original. A missing one counts as a LAN.
+            let network = state.resolve_network(self.options.networks.get(name).unwrap_or(name)).ok();
+            if request.networks.contains_key(name) || network.is_some_and(|it| !it.link.is_lan()) {
+                continue;
+            }
+            let nics =
+                manifest.settings.spec.iter().flat_map(|spec| &spec.nics).filter(|nic| nic.network == *id);
+            let keeps_ip = nics
+                .filter_map(|nic| nic.ip)
+                .all(|ip| network.is_some_and(|it| state.is_address_free(&NicSpec::on(it.id), ip)));
+            self.notes.push(if owner == ORIGINAL_POOL {
+                self.options.networks.insert(name.clone(), String::new());
+                format!(
+                    "this counts as a rehearsal until target {target} is taken over, so the VM gets no NIC on {name}; \
+                     `--net {name}=NETWORK` gives it one"
+                )
+            } else {
+                let addresses = if keeps_ip { "the MAC and IP addresses" } else { "another IP address, but the MAC address" };
+                format!(
+                    "the VM has {addresses} of its original in pool {owner}; if that still runs, use `--net {name}=` or another network"
+                )
+            });
+        }
+    }
 }

@@ -36,10 +36,15 @@ pub struct BackupApi(pub Targets);
 
 type Answer<T> = Result<Response<T>, Status>;
 
-/// Returns the only target that the pool can write to.
-fn only_target(state: &PoolState) -> Result<BackupTargetId, Status> {
-    let owned: Vec<_> =
+/// Returns the only target that the pool can write to, or else the only one to which plans back a source up.
+fn default_target(state: &PoolState, source: BackupSource) -> Result<BackupTargetId, Status> {
+    let mut owned: Vec<_> =
         state.backup_targets.values().filter(|target| target.foreign_owner.is_none()).collect();
+    let plans = Vec::from_iter(state.backup_plans.values().filter(|plan| state.plan_selects(plan, source)));
+    let is_planned = |id| plans.iter().any(|plan| plan.target == Some(id));
+    if owned.iter().any(|target| is_planned(target.id)) {
+        owned.retain(|target| is_planned(target.id));
+    }
     let (cause, remedy) = match owned[..] {
         [only] => return Ok(only.id),
         [] => ("the pool has none that it can write to", "use `poolctl backup target add` or `take-over`"),
@@ -190,7 +195,8 @@ impl BackupService for BackupApi {
         if source == BackupSource::Pool {
             check_pool_state_access(&state, &principal, &headers)?;
         }
-        let target = lookup::target(&state, &request.target)?.map_or_else(|| only_target(&state), Ok)?;
+        let target =
+            lookup::target(&state, &request.target)?.map_or_else(|| default_target(&state, source), Ok)?;
         self.refresh_reach(target).await;
         let command =
             BackupCommand::Run { source, target, read_all: request.full, freeze: !request.no_freeze };
@@ -274,10 +280,18 @@ impl BackupService for BackupApi {
                 notes: Vec::new(),
             }));
         }
-        let (options, notes) = restore::plan(&self.0.context.consensus.local(), &found, &manifest, &request)?;
+        let restore::Plan { options, networks, notes } =
+            restore::plan(&self.0.context.consensus.local(), &found, &manifest, &request)?;
         if let Some(spec) = manifest.settings.spec.as_ref().filter(|_| options.folder.is_none()) {
             poold_host::images::guest::ensure(&self.0.context, spec).await?;
         }
+        for creation in networks {
+            self.0.context.change(&principal, None, creation).await?;
+        }
+        let kind = if options.folder.is_some() { "volume" } else { manifest.description.content.as_str() };
+        let restored = std::iter::once(format!("is restored from backup {}", found.backup.id));
+        let sentences = restored.chain(notes.iter().map(|note| format!("has a note: {note}")));
+        poold_core::dry_run::note(&format!("{kind} {}", request.name), &Vec::from_iter(sentences));
         self.refresh_reach(found.repository.key.target).await;
         let work = BackupWork::Restore { backup: found.backup.id, options: Box::new(options) };
         let command = pool_state::Command::from(BackupCommand::StartJob {

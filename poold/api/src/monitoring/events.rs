@@ -42,13 +42,14 @@ fn events_since(state: &PoolState, from: u64) -> Result<Vec<Event>, Status> {
 
 /// Returns the events that match a request. With a limit, returns the newest events first and never splits a revision,
 /// so that the next request can continue before it.
-fn matching_events(state: &PoolState, request: &ListEventsRequest) -> Result<Vec<Event>, Status> {
+fn matching_events(state: &PoolState, request: &ListEventsRequest) -> Vec<Event> {
     let ListEventsRequest { from_revision, object, before_revision, limit, .. } = request;
-    let mut events = events_since(state, (*from_revision).max(state.events.oldest_revision()))?;
-    events.retain(|event| {
+    let matching = state.events.iter().filter(|event| {
         (object.is_empty() || event.object == *object)
+            && event.revision >= *from_revision
             && (*before_revision == 0 || event.revision < *before_revision)
     });
+    let mut events: Vec<_> = matching.map(views::event).collect();
     let limit = usize::try_from(*limit).unwrap_or(usize::MAX);
     if limit > 0 {
         events.reverse();
@@ -56,7 +57,7 @@ fn matching_events(state: &PoolState, request: &ListEventsRequest) -> Result<Vec
             events.retain(|event| event.revision >= last);
         }
     }
-    Ok(events)
+    events
 }
 
 /// Streams all events from revision `next` on, without gaps: each batch starts right after the last revision sent.
@@ -114,7 +115,7 @@ impl EventService for EventApi {
     ) -> Result<Response<ListEventsResponse>, Status> {
         require_user(&request)?;
         let state = self.context.fresh().await;
-        let events = matching_events(&state, request.get_ref())?;
+        let events = matching_events(&state, request.get_ref());
         let list = ListEventsResponse { revision: state.revision, events, ..Default::default() };
         pagination::answer(request.get_ref(), list)
     }
@@ -146,6 +147,8 @@ mod tests {
             object,
             message,
             labels: [].into(),
+            user: String::new(),
+            changes: Vec::new(),
         }
     }
 
@@ -162,11 +165,7 @@ mod tests {
         let read = |before_revision, limit| {
             let object = "vm a".to_owned();
             let request = ListEventsRequest { object, before_revision, limit, ..Default::default() };
-            matching_events(&state, &request)
-                .unwrap()
-                .iter()
-                .map(|it| (it.revision, it.ordinal))
-                .collect::<Vec<_>>()
+            matching_events(&state, &request).iter().map(|it| (it.revision, it.ordinal)).collect::<Vec<_>>()
         };
         assert_eq!(read(0, 2), [(9, 0), (5, 1), (5, 0)], "a revision is never cut in two");
         assert_eq!(read(5, 2), [(3, 0)]);

@@ -22,14 +22,43 @@ impl SilenceApi {
     }
 }
 
+/// Returns whether an alert can have this object, which is written like `host h2` or `h2`.
+fn is_known(state: &PoolState, object: &str) -> bool {
+    let (kind, name) = object.rsplit_once(' ').unwrap_or(("", object));
+    let kinds = [
+        ("vm", state.resolve_vm(name).is_ok()),
+        ("volume", state.resolve_volume(name).is_ok()),
+        ("host", state.resolve_host(name).is_ok()),
+        ("disk", state.resolve_disk(name).is_ok()),
+        ("network", state.resolve_network(name).is_ok()),
+        ("template", state.resolve_template(name).is_ok()),
+        ("user", state.resolve_user(name).is_ok()),
+        ("channel", state.resolve_channel(name).is_ok()),
+        ("backup plan", state.resolve_backup_plan(name).is_ok()),
+        ("backup target", state.resolve_backup_target(name).is_ok()),
+        ("pool", name == state.settings.name),
+    ];
+    object.is_empty()
+        || kinds.iter().any(|(noun, exists)| *exists && ["", noun].contains(&kind))
+        || state
+            .alerts
+            .values()
+            .any(|alert| alert.object == object || alert.object.ends_with(&format!(" {object}")))
+}
+
 /// Builds the API message for a silence, which a retried request may find deleted.
 fn view(state: &PoolState, id: u64) -> Silence {
     let Some(it) = state.alert_silences.get(&id).cloned() else {
         return Silence { id, ..Silence::default() };
     };
     let alert = it.kind.map_or("", |kind| kind.rule().word).to_owned();
+    let warning = match is_known(state, &it.object) {
+        true => String::new(),
+        false => format!("the pool has no `{}` now, so the silence matches nothing", it.object),
+    };
     Silence {
         id,
+        warning,
         alert,
         object: it.object,
         comment: it.comment,

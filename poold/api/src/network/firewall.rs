@@ -6,8 +6,13 @@ use crate::views::{found, to_delete};
 use pool_state::command::{FirewallCommand, RuleSetChange};
 use pool_state::explain::firewall::{Endpoint, explain};
 use pool_state::{PoolState, state::RuleSet};
+use pool_state::{
+    consequences::rules_without_peer,
+    scope::{HIDDEN, covers},
+};
+use poold_core::scope;
 use poold_core::{auth::require_user, context::NodeContext, convert::metadata::selector, status::detailed};
-use proto::firewall::{FirewallRule, Peer};
+use proto::firewall::FirewallRule;
 use proto::labels::format_pairs;
 use proto::traffic::{Direction, Service, SyntaxError, TCP, UDP, format_all};
 use proto::v1::{self, firewall_service_server::FirewallService};
@@ -17,20 +22,17 @@ pub struct FirewallApi(pub NodeContext);
 
 fn view(state: &PoolState, set: &RuleSet) -> v1::Firewall {
     let rules = |direction| format_all(set.rules.iter().filter(|rule| rule.direction == direction));
-    let warnings = set.rules.iter().filter_map(|rule| match &rule.peer {
-        Peer::RuleSet(name) if !state.rule_sets.contains(name) => {
-            Some(format!("`{rule}` allows nothing, since there is no rule set {name}"))
-        }
-        _ => None,
-    });
+    let vms = || state.vms.values().filter(|vm| set.applies_to(vm));
     v1::Firewall {
         name: set.name.clone(),
         inbound: rules(Direction::In),
         outbound: rules(Direction::Out),
         selector: set.selector.to_string(),
-        vms: names(state.vms.values().filter(|vm| set.applies_to(vm))),
+        vms: names(vms()),
+        hidden_vms: vms().filter(|vm| vm.name == HIDDEN).count() as u32,
+        foreign: !covers(&scope::current(), &set.owner),
         owner: format_pairs(&set.owner),
-        warnings: warnings.collect(),
+        warnings: rules_without_peer(state, set),
         revision: state.revision,
     }
 }

@@ -46,6 +46,7 @@ pub fn network(state: &PoolState, network: &Network) -> v1::Network {
         |vm: &&Vm| vm.running_spec().nics.iter().chain(&vm.spec.nics).any(|nic| nic.network == network.id);
     // Find the VMs that still use the network's old DHCP settings: those that booted before the last change.
     let asked_before = |vm: &&Vm| vm.is_reported_running() && vm.running_since_ms < network.notified_ms;
+    let scope = poold_core::scope::current();
     let mut view = v1::Network {
         id: network.id.0,
         name: network.name.clone(),
@@ -55,6 +56,8 @@ pub fn network(state: &PoolState, network: &Network) -> v1::Network {
         revision: state.revision,
         created_ms: network.created_ms,
         mtu: state.network_mtu(network.id).unwrap_or(0),
+        foreign: !scope.is_empty()
+            && !state.scope_permits(&scope, &NetworkCommand::DeleteNetwork { network: network.id }),
         ..v1::Network::default()
     };
     match &network.link {
@@ -270,6 +273,14 @@ fn create_command(mut request: CreateNetworkRequest) -> Result<CreateNetwork, St
     Ok(CreateNetwork { name: request.name, link, addressing, ipv6 })
 }
 
+/// Answers a change of a network. Its warnings are also consequences of a dry run.
+fn changed(state: &PoolState, id: proto::NetworkId) -> Result<Response<v1::Network>, Status> {
+    let view = network(state, views::found(state.network(id))?);
+    let warnings = view.warnings.iter().map(|warning| format!("has a warning: {warning}"));
+    poold_core::dry_run::note(&format!("network {}", view.name), &Vec::from_iter(warnings));
+    Ok(Response::new(view))
+}
+
 #[tonic::async_trait]
 impl NetworkService for NetworkApi {
     async fn create(&self, request: Request<CreateNetworkRequest>) -> Result<Response<v1::Network>, Status> {
@@ -303,7 +314,7 @@ impl NetworkService for NetworkApi {
         });
         let (outcome, state) = self.context.change(&principal, meta, command).await?;
         let Outcome::Network(id) = outcome else { return Err(views::unexpected(outcome)) };
-        Ok(Response::new(network(&state, views::found(state.network(id))?)))
+        changed(&state, id)
     }
 
     async fn list(
@@ -366,7 +377,7 @@ impl NetworkService for NetworkApi {
         });
         let (outcome, state) = self.context.change(&principal, meta, command).await?;
         let Outcome::Network(id) = outcome else { return Err(views::unexpected(outcome)) };
-        Ok(Response::new(network(&state, views::found(state.network(id))?)))
+        changed(&state, id)
     }
 
     async fn delete(&self, request: Request<DeleteNetworkRequest>) -> Result<Response<v1::Network>, Status> {

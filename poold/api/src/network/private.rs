@@ -16,6 +16,7 @@ pub fn change(
 ) -> Result<PrivateChange, Status> {
     let host = settings.router_host.as_deref();
     Ok(PrivateChange {
+        owner: Default::default(),
         plain: settings.plain,
         mtu: settings.mtu,
         exit: exit(state, &settings)?,

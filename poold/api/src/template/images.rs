@@ -39,6 +39,14 @@ impl ImageApi {
         Self { context, store, supervisor }
     }
 
+    /// Returns whether an image is a CD, or `None` if this host can't read it.
+    async fn is_cd(&self, content: ContentHash) -> Option<bool> {
+        use tokio::io::AsyncReadExt as _;
+        let (mut head, (file, _)) = (Vec::new(), self.store.read(content).await.ok()?);
+        file.take(images::CD_HEAD_BYTES as u64).read_to_end(&mut head).await.ok()?;
+        Some(images::is_cd(&head))
+    }
+
     /// Creates an image from a stream of bytes, and replicates it.
     pub(super) async fn create(
         &self,
@@ -188,7 +196,10 @@ impl ImageService for ImageApi {
     ) -> Result<Response<ListImagesResponse>, Status> {
         require_user(&request)?;
         let state = self.context.fresh().await;
-        let images = state.images.values().map(|image| views::image(&state, image)).collect();
+        let mut images = Vec::new();
+        for image in state.images.values() {
+            images.push(Image { is_cd: self.is_cd(image.blake3).await, ..views::image(&state, image) });
+        }
         pagination::answer(
             request.get_ref(),
             ListImagesResponse { revision: state.revision, images, ..Default::default() },

@@ -238,7 +238,9 @@ impl TemplateService for TemplateApi {
         }
         // Validate the template before the costly boot check of the disk.
         views::found(before.check_new_template(&template))?;
-        self.copies.check_vm_boots(&principal, vm, &template).await?;
+        if !poold_core::dry_run::is_running() {
+            self.copies.check_vm_boots(&principal, vm, &template).await?;
+        }
         let command = TemplateCommand::TemplateFromVm { vm: vm.id, template: Box::new(template) };
         self.begin(&principal, meta, command).await
     }

@@ -96,7 +96,7 @@ pub fn vm(state: &PoolState, vm: &Vm) -> v1::Vm {
     let machine = spec::message(state, vm.running_spec());
     v1::Vm {
         id: vm.id.0,
-        notes: pc_notes::of(state, vm),
+        notes: pc_notes::of(state, vm).into_iter().chain(oversized_disks(state, vm)).collect(),
         name: vm.name.clone(),
         labels: vm.metadata.labels.clone(),
         replaced: vm.is_replaced(),
@@ -138,6 +138,11 @@ pub fn vm(state: &PoolState, vm: &Vm) -> v1::Vm {
         rule_sets: state.rule_sets_of(vm).map(|set| set.name.clone()).collect(),
         spec: Some(spec::message(state, &vm.spec)),
         pending: vm.pending().map(|setting| setting.as_str().to_owned()).collect(),
+        pending_on_guest: vm
+            .pending()
+            .filter(|it| vm.waits_for_guest(*it))
+            .map(|it| it.as_str().to_owned())
+            .collect(),
         seed: if vm.running_spec().has_cloud_init() { vm.seed_use.as_str() } else { "" }.to_owned(),
         container: container_status::message(state, vm),
         undo_until_ms: vm.container.undo_at(unix_ms()).map(|undo| undo.until_ms),
@@ -287,11 +292,20 @@ fn content(state: &PoolState, volume: &Volume) -> &'static str {
         "template"
     } else if state.holds_memory(volume) {
         "memory"
-    } else if state.vm_with_firmware_in(volume).is_some() {
+    } else if state.vm_with_firmware_in(volume).is_some()
+        || (volume.was_firmware && volume.attached_to.is_none())
+    {
         "firmware"
     } else {
         "data"
     }
+}
+
+fn oversized_disks(state: &PoolState, vm: &Vm) -> impl Iterator<Item = String> {
+    vm.spec.disk_volumes().filter_map(|id| state.volumes.get(&id)).filter_map(|disk| {
+        let why = Some(outgrows(state, disk)).filter(|why| !why.is_empty())?;
+        Some(format!("warning: disk {}: {why}; add larger disks before it is full", disk.name))
+    })
 }
 
 /// Returns a warning that names the replicas' disks that are smaller than the volume; empty if there are none.
@@ -428,6 +442,7 @@ pub fn image(state: &PoolState, image: &Image) -> v1::Image {
         size_bytes: image.size.0,
         hosts: image.holders.iter().map(|host| state.host_name(*host)).collect(),
         created_ms: image.created_ms,
+        is_cd: None,
         firmware: kinds
             .into_iter()
             .flatten()
@@ -553,6 +568,8 @@ pub fn event(event: &state::Event) -> v1::Event {
         kind: event.kind.as_str().to_owned(),
         object: event.object.clone(),
         message: event.message.clone(),
+        user: event.user.clone(),
+        changes: event.changes.clone(),
     }
 }
 

@@ -158,7 +158,11 @@ fn running_scrub(task: u64, seen: Option<&ScrubStatus>) -> VolumeScrub {
 fn io(open: &VolumeStatus) -> Option<VolumeIo> {
     let io = open.io.as_ref()?;
     let (reads, writes) = (io.reads.clone().unwrap_or_default(), io.writes.clone().unwrap_or_default());
+    let latency_us = |counts: &proto::v1::IoCounts| counts.total_us.checked_div(counts.operations);
     Some(VolumeIo {
+        read_latency_us: latency_us(&reads),
+        write_latency_us: latency_us(&writes),
+        flush_latency_us: io.flushes.as_ref().and_then(latency_us),
         reads: reads.operations,
         read_bytes: reads.bytes,
         writes: writes.operations,

@@ -88,6 +88,10 @@ impl Consensus {
         let deadline = Instant::now() + ANSWER_TIMEOUT;
         let state = self.check_feature_level(&command).await?;
         let entry = stamp(command, meta, &state)?;
+        if let Some(result) = crate::dry_run::apply(&entry) {
+            // Callers wait until this host has applied the index, which is true of the first.
+            return Ok((0, result?));
+        }
         let mut proposed = false;
         while Instant::now() < deadline {
             // The box spares rustc a walk through Raft's and gRPC's futures for every caller.

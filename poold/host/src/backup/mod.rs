@@ -22,6 +22,7 @@ mod runner;
 mod save;
 pub mod settings;
 mod source;
+pub mod surroundings;
 mod targets;
 
 pub use process::{descriptor, unexpected_reply};

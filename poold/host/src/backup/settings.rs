@@ -2,14 +2,15 @@
 //!
 //! This is a stored format. It has the VM's spec as the pool state stores it, with the names behind its IDs.
 
-use super::process::unexpected_reply;
+use super::{process::unexpected_reply, surroundings::Surroundings};
 use backup_protocol::{DISK_PREFIX, Description, Part, Reply};
 use pool_state::{
     PoolState,
     command::{RestoredVm, SavedTemplate},
+    features::Feature,
     state::{
         BackupSource, Capture, ContentHash, FirmwareSupport, LibtpmsRelease, Metadata, NicSpec,
-        RestoreOptions, TemplateVersion, VmSpec, VolumeIdentity, VolumeLimits,
+        RestoreOptions, RuleSet, TemplateVersion, VmSpec, VolumeIdentity, VolumeLimits,
     },
 };
 use poold_core::status::{detailed, found};
@@ -41,8 +42,11 @@ pub struct Settings {
     pub(super) volumes: Vec<VolumeIdentity>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) template: Option<SavedTemplate>,
+    /// The rule sets that applied to the VM. Without `surroundings`, only those that it named.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    rule_sets: Vec<pool_state::state::RuleSet>,
+    rule_sets: Vec<RuleSet>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub surroundings: Option<Surroundings>,
 }
 
 /// An image that the VM uses.
@@ -184,6 +188,13 @@ impl Settings {
             || Status::failed_precondition("the VM's boot settings changed during the run; run it again");
         settings.rule_sets =
             spec.firewall.iter().filter_map(|name| state.rule_sets.get(name)).cloned().collect();
+        if let Some(BackupSource::Vm(id)) = source.filter(|_| state.has_feature(Feature::FaithfulCopies)) {
+            let vm = found(state.vm(id))?;
+            let is_selected =
+                |set: &&RuleSet| set.selects(&vm.metadata.labels) && !spec.firewall.contains(&set.name);
+            settings.rule_sets.extend(state.rule_sets.values().filter(is_selected).cloned());
+            settings.surroundings = Some(Surroundings::of(state, vm, spec, &settings.rule_sets));
+        }
         for id in spec.nics.iter().map(|nic| nic.network) {
             settings
                 .networks
@@ -216,6 +227,11 @@ impl Settings {
     /// Returns the names of the networks of the VM's NICs.
     pub fn networks(&self) -> impl Iterator<Item = &String> {
         self.networks.values()
+    }
+
+    /// Returns the same networks with the IDs that they had.
+    pub fn network_ids(&self) -> impl Iterator<Item = (&NetworkId, &String)> {
+        self.networks.iter()
     }
 
     /// Translates the VM, without its volumes. Images that the pool lacks are left out.
@@ -269,6 +285,16 @@ impl Settings {
                 other.name
             ));
         }
+        match &self.surroundings {
+            Some(surroundings) => notes.extend(surroundings.notes(state, &spec, options.replace.is_some())),
+            // In its own pool, the selectors of today reach the VM.
+            None if options.is_foreign && self.template.is_none() && !spec.nics.is_empty() => notes.push(
+                "the backup is from before level 8, and lacks the rule sets that reached the VM by a selector; attach them before you start it".to_owned(),
+            ),
+            None => {}
+        }
+        let peer_sets =
+            self.surroundings.iter().filter(|_| options.is_foreign).flat_map(|it| it.peer_sets.clone());
         let disk_models = old.disk_volumes().map(|disk| old.disk_model(disk)).collect();
         let seed_texts = self.seed_texts.iter().cloned().map(Into::into).collect();
         Ok(Translated {
@@ -280,6 +306,8 @@ impl Settings {
                 libtpms: self.libtpms,
                 empty_volumes: Vec::new(),
                 rule_sets: self.rule_sets.clone(),
+                peer_sets: peer_sets.collect(),
+                is_foreign: options.is_foreign,
             },
             notes,
         })

@@ -73,7 +73,7 @@ pub fn hosts_with_qemu(state: &PoolState) -> impl Iterator<Item = &Host> {
 pub async fn ensure(context: &NodeContext, principal: &Principal, spec: &VmSpec) -> Result<(), Status> {
     let state = context.consensus.local();
     let is_needed = spec.pc.as_ref().is_some_and(|pc| state.default_firmware(pc).is_none());
-    if !is_needed {
+    if !is_needed || poold_core::dry_run::is_running() {
         return Ok(());
     }
     // Finish even if the client's attempt times out, so that its next attempt finds the image.

@@ -60,7 +60,8 @@ pub(crate) fn local_age(context: &NodeContext) -> Result<GuestAge, String> {
 /// No host that is up has the package, or the import fails.
 pub async fn ensure(context: &NodeContext, spec: &VmSpec) -> Result<(), Status> {
     let state = context.consensus.local();
-    if spec.container.is_none() || state.guest.is_some_and(|package| package.age != GuestAge::default()) {
+    let is_needed = spec.container.is_some() && !poold_core::dry_run::is_running();
+    if !is_needed || state.guest.is_some_and(|package| package.age != GuestAge::default()) {
         return Ok(());
     }
     let (missing, mut failures) = (ContainerRejection::NoGuest, Vec::new());

@@ -186,6 +186,7 @@ fn seed(state: &PoolState, vm: &Vm, seed: &GuestSeed) -> v1::MachineSeed {
         user_data: text(seed.user_data),
         network_config: String::from_utf8_lossy(&text(seed.network_config)).into_owned(),
         network_changed: seed.network_changed,
+        keeps_passwords: seed.keeps_passwords,
         key_resets: resets.collect(),
     }
 }

@@ -1,7 +1,7 @@
 //! Alerts about failed, old and damaged backups.
 
 use super::Condition;
-use crate::state::{AlertKind, BackupPlan, BackupSource, BackupTarget, ORIGINAL_POOL, PoolState};
+use crate::state::{Alert, AlertKind, BackupPlan, BackupSource, BackupTarget, ORIGINAL_POOL, PoolState};
 use std::collections::{BTreeMap, BTreeSet};
 
 pub(super) fn conditions(state: &PoolState, now_ms: u64) -> Vec<Condition> {
@@ -18,19 +18,23 @@ pub(super) fn conditions(state: &PoolState, now_ms: u64) -> Vec<Condition> {
             covered.insert(target.id);
         }
     }
+    // An alert that is already raised stays, or its end would be announced although no backup has succeeded.
+    let is_reported = |target: Option<_>, condition: &Condition| {
+        target.is_none_or(|it| !covered.contains(&it))
+            || state.alerts.get(&condition.key()).is_some_and(Alert::is_raised)
+    };
     let mut old = BTreeMap::new();
     for plan in state.backup_plans.values() {
-        if let Some((source, problem)) =
-            plan.failures.first().filter(|_| plan.target.is_none_or(|it| !covered.contains(&it)))
-        {
+        if let Some((source, problem)) = plan.failures.first() {
             let others = if plan.failures.len() > 1 { " and others" } else { "" };
             let message = format!("it failed for {}{others}: {problem}", state.source_object(*source));
-            found.push(Condition::new(
+            let failed = Condition::new(
                 AlertKind::BackupFailed,
                 plan.id,
                 format!("backup plan {}", plan.name),
                 message,
-            ));
+            );
+            found.extend(Some(failed).filter(|failed| is_reported(plan.target, failed)));
         }
         let overdue =
             state.plan_sources(plan).into_iter().filter_map(|source| of_age(state, plan, source, now_ms));
@@ -46,8 +50,8 @@ pub(super) fn conditions(state: &PoolState, now_ms: u64) -> Vec<Condition> {
                 format!("target {}: {text}", state.backup_target_name(key.target)),
             )
         };
-        let problem = repository.problem().filter(|_| !covered.contains(&key.target));
-        found.extend(problem.map(|text| condition(AlertKind::BackupFailed, text)));
+        let failed = repository.problem().map(|text| condition(AlertKind::BackupFailed, text));
+        found.extend(failed.filter(|failed| is_reported(Some(key.target), failed)));
         // A plan that has not changed can lose a source through its labels or groups, which nobody may notice.
         if let Some(plan) = state
             .backup_plans

@@ -2,8 +2,9 @@
 
 use super::{Condition, Severity, truncated};
 use crate::{
+    recovery::is_another_log,
     rejection::{ObjectKind, Rejection},
-    state::{Alert, AlertKind, Channel, PoolState},
+    state::{Alert, AlertKind, Channel, ORIGINAL_POOL, PoolState},
 };
 
 pub(super) fn conditions(state: &PoolState) -> impl Iterator<Item = Condition> {
@@ -36,6 +37,16 @@ impl PoolState {
     pub fn silenced_until_ms(&self, alert: &Alert, now_ms: u64) -> Option<u64> {
         let silences = self.alert_silences.values().filter(|it| it.ends_ms > now_ms && it.matches(alert));
         silences.map(|silence| silence.ends_ms).max()
+    }
+
+    /// Returns whether this is a pool recovered from a backup that has taken over none of its targets. Its original may
+    /// still run, and its channels are the original's.
+    #[must_use]
+    pub fn is_rehearsal(&self) -> bool {
+        let inherited =
+            || self.backup_targets.values().filter(|target| is_another_log(target.id.0, self.revision));
+        inherited().any(|target| target.foreign_owner.as_deref() == Some(ORIGINAL_POOL))
+            && inherited().all(|target| target.foreign_owner.is_some())
     }
 
     /// Returns whether a channel has anything to send.

@@ -18,7 +18,7 @@ mod page;
 mod rules;
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 
 pub use page::{manual, prometheus_rules};
 pub use rules::{RULES, Rule, Severity};

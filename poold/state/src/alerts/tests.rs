@@ -242,7 +242,7 @@ fn the_pool_notes_alerts_for_the_next_leader_and_tells_of_them_once() {
 }
 
 /// Asserts that a repository file matches the text generated from the alert rules; `UPDATE_DOCS=1` rewrites the file.
-fn assert_generated(file: &str, made: impl FnOnce(&str) -> String) {
+pub(crate) fn assert_generated(file: &str, made: impl FnOnce(&str) -> String) {
     let path = format!("{}/../../{file}", env!("CARGO_MANIFEST_DIR"));
     let text = std::fs::read_to_string(&path).unwrap();
     let wanted = made(&text);

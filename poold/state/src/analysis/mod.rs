@@ -1,6 +1,7 @@
 //! Answers to operators' questions. Nothing here decides or changes anything.
 
 pub mod capacity;
+pub mod consequences;
 pub mod explain;
 pub mod quorum;
 mod rehearsal;

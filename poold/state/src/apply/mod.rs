@@ -14,9 +14,10 @@
 //! - `metadata` passes on labels, and enforces protection and scopes.
 //! - `tasks` starts and ends long-running operations.
 //! - `requests` makes retried requests idempotent.
-//! - `audit` and `principal` record who changed what.
+//! - `audit`, `attribution` and `principal` record who changed what.
 
 mod admin;
+mod attribution;
 mod audit;
 pub(crate) mod backup;
 mod container;
@@ -100,7 +101,10 @@ impl PoolState {
         {
             next.requests.insert(id, Answer { command_hash, outcome });
         }
-        if let Some(record) = audit::record(self, index, entry) {
+        if let Some(mut record) = audit::record(self, index, entry) {
+            let events = next.events.of_revision(index).filter(|event| event.object == record.object);
+            let changes: Vec<_> = events.flat_map(|event| &event.changes).map(String::as_str).collect();
+            record.detail += &truncate_text(&changes.join("; "));
             next.audit.push(record);
         }
         next.update_index();
@@ -169,9 +173,14 @@ impl Change<'_> {
             message,
             labels: Default::default(),
             cause: None,
+            user: String::new(),
+            changes: Vec::new(),
         };
         self.ordinal += 1;
-        self.state.events.push(event);
+        match self.state.has_feature(Feature::AttributedEvents) {
+            true => self.state.events.push_sparing(event),
+            false => self.state.events.push(event),
+        }
     }
 
     /// Gives the event that was just recorded a cause.

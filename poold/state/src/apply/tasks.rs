@@ -4,6 +4,7 @@
 use super::{Applied, Change, truncate_text};
 use crate::replay::OldRule;
 use crate::{
+    features::Feature,
     limits::TASKS_MAX,
     outcome::Outcome,
     rejection::Rejection,
@@ -85,10 +86,13 @@ impl Change<'_> {
 
     /// Ends a task with `state`, unless it has already ended.
     pub(super) fn end_task(&mut self, id: TaskId, state: TaskState) {
-        let time_ms = self.time_ms;
+        let (time_ms, names_object) = (self.time_ms, self.state.has_feature(Feature::AttributedEvents));
         let Some(task) = self.state.tasks.get_mut(&id).filter(|task| task.is_running()) else { return };
         task.ended_ms = Some(time_ms);
         let message = match &state {
+            TaskState::Failed { problem } if names_object => {
+                format!("{} failed: {}: {problem}", task.kind.as_str(), task.object)
+            }
             TaskState::Failed { problem } => format!("{} failed: {problem}", task.kind.as_str()),
             state => format!("{} {}", task.kind.as_str(), state.as_str()),
         };

@@ -141,9 +141,15 @@ pub struct RestoredVm {
     /// A container's restored volumes that hold only zeros.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub empty_volumes: Vec<VolumeId>,
-    /// The rule sets that the VM named, for a pool that lacks them.
+    /// The rule sets that applied to the VM. Below level 8, only those that it named.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub rule_sets: Vec<crate::state::RuleSet>,
+    /// Further rule sets that those name as peers.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub peer_sets: Vec<crate::state::RuleSet>,
+    /// Whether the backup is another pool's, so that the names of its rule sets may mean others here.
+    #[serde(default, skip_serializing_if = "crate::form::is_default")]
+    pub is_foreign: bool,
 }
 
 /// The settings of a [`BackupPlan`](crate::state::BackupPlan). They hold no instant, so that a retry is the same command.

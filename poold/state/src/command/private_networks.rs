@@ -47,6 +47,9 @@ pub struct PrivateChange {
     pub preferred_host: Option<HostId>,
     pub clear_preferred_host: bool,
     pub ipv6: Option<NewPrefix>,
+    /// The scope that owns a restored network, unless a limited role creates it.
+    #[serde(default, skip_serializing_if = "crate::form::is_default")]
+    pub owner: types::labels::Labels,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

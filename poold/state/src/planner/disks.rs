@@ -141,11 +141,11 @@ fn families_in(state: &PoolState, store: StoreId) -> BTreeSet<VolumeId> {
     here.flat_map(|volume| ancestors_of(state, volume).chain([volume.id])).collect()
 }
 
-/// A replica, with its own bytes and an estimate of those that it shares with its ancestors.
+/// A replica, with its own bytes and an estimate of those that it shares with each of its ancestors.
 struct Replica<'a> {
     volume: &'a Volume,
     own: u64,
-    shared: u64,
+    shared: Vec<(VolumeId, u64)>,
 }
 
 /// Returns the replicas whose move would free space in `store`. An origin's data stays for its clones.
@@ -173,14 +173,17 @@ fn movable(
     });
     free.filter_map(|volume| {
         let own = used(volume.id).filter(|own| *own > 0)?;
-        let kept: u64 = volume.ancestors.iter().copied().filter(is_here).filter_map(&used).sum();
-        let shared = match volume.ancestors.first() {
-            Some(origin) if is_here(origin) => kept,
+        let kept = volume.ancestors.iter().copied().filter(is_here).filter_map(|id| Some((id, used(id)?)));
+        let absent = match volume.ancestors.first() {
+            Some(origin) if is_here(origin) => None,
             // The blocks of an absent origin count toward one of its clones, probably the largest.
-            Some(origin) => kept + origins.get(origin).filter(|most| **most > own).unwrap_or(&0),
-            None if volume.origin.is_some() => volume.size.0.saturating_sub(own),
-            None => 0,
+            Some(origin) => origins.get(origin).filter(|most| **most > own).map(|most| (*origin, *most)),
+            // A clone from before level 6 may have lost the record of its origin, and then shares nothing with the target.
+            None => volume.origin.map(|_| {
+                (ancestors_of(state, volume).next().unwrap_or(volume.id), volume.size.0.saturating_sub(own))
+            }),
         };
+        let shared = kept.chain(absent).collect();
         Some(Replica { volume, own, shared })
     })
     .collect()
@@ -195,12 +198,13 @@ fn peak_after(
     target: Disk,
     families: &BTreeSet<VolumeId>,
 ) -> Option<(u64, u64)> {
-    let Replica { volume, own, shared } = *replica;
+    let Replica { volume, own, ref shared } = *replica;
     let is_too_small = state.outgrows(volume.size, target.id) && !state.outgrows(volume.size, source.id);
     if is_too_small || state.target_obstacle(volume, source.id, target.id).is_some() {
         return None;
     }
-    let added = own + if ancestors_of(state, volume).any(|id| families.contains(&id)) { 0 } else { shared };
+    let added =
+        own + shared.iter().filter(|(id, _)| !families.contains(id)).map(|(_, bytes)| bytes).sum::<u64>();
     let (from, to) = (
         source.with_used(source.space.used.0.saturating_sub(own)),
         target.with_used(target.space.used.0 + added),

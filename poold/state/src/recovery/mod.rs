@@ -182,6 +182,7 @@ pub fn recover(state: &PoolState, recovery: &Recovery<'_>) -> Result<(PoolState,
     let disks = work.keep_disks(&evidence);
     work.keep_replica_sets();
     work.keep_sizes(&evidence);
+    work.keep_access(&evidence);
     let known: Vec<&PoolState> = recovery.newest.into_iter().chain([state]).collect();
     let chosen = work.state.chosen_replica_epochs(&known);
     work.losses.differences = work.state.settle_operations(&evidence, recovery.now_ms, &recovery.seed)?;
@@ -498,6 +499,8 @@ impl RecoveryRun<'_> {
                 .to_owned(),
             labels: Default::default(),
             cause: None,
+            user: String::new(),
+            changes: Vec::new(),
         };
         self.state.events.push(event);
     }

@@ -1,5 +1,5 @@
 //! Information that a recovered pool state adopts from a newer state and from the local stores: replica locations,
-//! volume sizes, and objects that are missing from the recovered state.
+//! volume sizes, credentials, and objects that are missing from the recovered state.
 
 use super::{Recovery, RecoveryRun, is_recovered_since};
 use crate::{
@@ -60,6 +60,20 @@ impl RecoveryRun<'_> {
             lines.push((format!("disk {}", newer.store_name(disk.id)), message.to_owned()));
         }
         lines
+    }
+
+    /// Takes the users and credentials from the newer pool state, so that nothing works again that was revoked after
+    /// the backup.
+    pub(super) fn keep_access(&mut self, evidence: &Evidence<'_>) {
+        let (Some(newer), state) = (evidence.descendant(), &mut self.state) else { return };
+        state.users.clone_from(&newer.users);
+        state.tokens.retain(|token| newer.tokens.contains(&token.id));
+        state.access_tokens.clone_from(&newer.access_tokens);
+        state.grants.clone_from(&newer.grants);
+        state.settings.oidc.clone_from(&newer.settings.oidc);
+        // The selectors of limited roles depend on these.
+        state.settings.access_keys.clone_from(&newer.settings.access_keys);
+        state.settings.token_labels.clone_from(&newer.settings.token_labels);
     }
 
     /// Copies each volume's replica set and in-sync set from the newest known pool state into the state being
@@ -244,6 +258,8 @@ impl RecoveryRun<'_> {
                 ),
                 labels: Default::default(),
                 cause: None,
+                user: String::new(),
+                changes: Vec::new(),
             });
         }
     }

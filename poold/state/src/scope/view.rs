@@ -44,8 +44,10 @@ impl PoolState {
 
         let redaction = Redaction::new(self, scope);
         let redact = |text: &mut String| *text = redaction.apply(text);
-        view.events =
-            self.events.filtered(|event| covers(scope, &event.labels), |event| redact(&mut event.message));
+        view.events = self.events.filtered(
+            |event| covers(scope, &event.labels),
+            |event| event.changes.iter_mut().chain([&mut event.message]).for_each(redact),
+        );
         view.alerts.update(|_| true, |alert| redact(&mut alert.message));
         view.vms.update(|vm| vm.problem.is_some(), |vm| vm.problem.iter_mut().for_each(redact));
         view.migrations.update(|it| it.error.is_some(), |it| it.error.iter_mut().for_each(redact));

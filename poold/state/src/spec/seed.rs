@@ -32,9 +32,12 @@ pub struct GuestSeed {
     /// Users whose SSH keys were replaced. Older copies of the disk still hold the removed keys.
     #[serde(default, skip_serializing_if = "is_default")]
     pub replaced_keys: Vec<ReplacedKeys>,
-    /// The password that the login user gets at the first boot of the VM and of its clones.
+    /// The password that the login user gets at the first boot.
     #[serde(default, skip_serializing_if = "is_default")]
     pub password_hash: Option<PasswordHash>,
+    /// Whether the guest is a clone, whose users keep the passwords that are on its disk.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub keeps_passwords: bool,
 }
 
 /// A password hash in the format of `/etc/shadow`. `Debug` hides it.

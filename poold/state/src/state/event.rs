@@ -26,6 +26,21 @@ pub struct Event {
     /// Set from level 8 on. Read it with [`PoolState::cause_of`](crate::PoolState::cause_of).
     #[serde(default, skip_serializing_if = "is_default")]
     pub cause: Option<EventCause>,
+    /// From level 8 on, the user whose request caused the event.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub user: String,
+    /// From level 8 on, the settings that the user changed, each with its old and new value.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub changes: Vec<String>,
+}
+
+impl Event {
+    /// Returns whether the event is one of the many that scheduled snapshots, backups and scrubs cause.
+    fn is_routine(&self) -> bool {
+        use EventKind::{Backup, Snapshot, Task, VolumeScrubbed, VolumeService};
+        let is_settings = !self.changes.is_empty() || (self.kind == Backup && !self.user.is_empty());
+        matches!(self.kind, Backup | Snapshot | Task | VolumeScrubbed | VolumeService) && !is_settings
+    }
 }
 
 /// The cause of an event. Alerts and the recovery hold use it to find events in the event log.
@@ -125,6 +140,8 @@ pub enum EventKind {
     HostLowMemory,
     /// A fault of a host that is up began or ended, or the fencing of its guests changed.
     HostHealth,
+    /// A firewall rule set was created, changed or deleted.
+    Firewall,
 }
 
 impl EventKind {
@@ -170,6 +187,7 @@ impl EventKind {
             Self::Template => "template.changed",
             Self::Alert => "alert.changed",
             Self::Backup => "backup.changed",
+            Self::Firewall => "firewall.changed",
         }
     }
 }
@@ -207,13 +225,22 @@ impl EventLog {
         if revision < self.oldest_revision {
             return None;
         }
+        Some(self.events.iter().skip(self.count_before(revision)))
+    }
+
+    /// Returns the events of the newest revision, if that is `revision`, newest first.
+    pub(crate) fn of_revision(&self, revision: u64) -> impl Iterator<Item = &Event> {
+        self.events.iter().rev().take_while(move |event| event.revision == revision)
+    }
+
+    fn count_before(&self, revision: u64) -> usize {
         let mut low = 0;
         let mut high = self.events.len();
         while low < high {
             let middle = low.midpoint(high);
             if self.events[middle].revision < revision { low = middle + 1 } else { high = middle }
         }
-        Some(self.events.iter().skip(low))
+        low
     }
 
     /// Appends an event. If the log is full, all events of the oldest revision are dropped together.
@@ -223,6 +250,28 @@ impl EventLog {
             let oldest = self.events[0].revision;
             while self.events.front().is_some_and(|event| event.revision == oldest) {
                 self.events.pop_front();
+            }
+            self.oldest_revision = self.oldest_revision.max(oldest + 1);
+        }
+    }
+
+    /// Like [`push`](Self::push), but up to half of the log keeps older events that are not routine. They precede
+    /// [`oldest_revision`](Self::oldest_revision), so watchers still notice the gap.
+    pub(crate) fn push_sparing(&mut self, event: Event) {
+        self.events.push_back(event);
+        while self.events.len() > EVENTS_MAX {
+            let mut spared = self.count_before(self.oldest_revision);
+            if spared > EVENTS_MAX / 2 {
+                self.events.pop_front();
+                continue;
+            }
+            let oldest = self.events[spared].revision;
+            while let Some(event) = self.events.get(spared).filter(|event| event.revision == oldest) {
+                if event.is_routine() {
+                    self.events.remove(spared);
+                } else {
+                    spared += 1;
+                }
             }
             self.oldest_revision = oldest + 1;
         }
@@ -237,10 +286,13 @@ impl EventLog {
 
     /// Sets the labels of the newest events, those of `revision`, from their objects.
     pub(crate) fn label_revision(&mut self, revision: u64, labels: impl Fn(&str) -> Option<Labels>) {
-        let count = self.events.iter().rev().take_while(|event| event.revision == revision).count();
-        for position in self.events.len() - count..self.events.len() {
-            let event = &mut self.events[position];
-            event.labels = labels(&event.object).unwrap_or_default();
+        self.edit_revision(revision, |event| event.labels = labels(&event.object).unwrap_or_default());
+    }
+
+    /// Edits the newest events, those of `revision`, in order.
+    pub(crate) fn edit_revision(&mut self, revision: u64, mut edit: impl FnMut(&mut Event)) {
+        for position in self.events.len() - self.of_revision(revision).count()..self.events.len() {
+            edit(&mut self.events[position]);
         }
     }
 

@@ -11,6 +11,8 @@ pub mod damage;
 pub mod event;
 pub mod host;
 mod index;
+#[cfg(test)]
+mod kinds;
 mod metadata;
 pub mod migration;
 pub mod network;

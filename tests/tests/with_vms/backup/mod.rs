@@ -2,6 +2,7 @@
 
 mod ambiguity;
 mod copies;
+mod effective;
 mod faults;
 mod identity;
 mod lost_pool;

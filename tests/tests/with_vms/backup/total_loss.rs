@@ -1,7 +1,7 @@
 //! The manual's procedure for the loss of a whole pool, and its rehearsal.
 
 use super::support::{
-    Folder, MIB, back_up, import, manual_block, names, noise, one_host, run_all, wait_idle,
+    Folder, MIB, back_up, import, manual_block, names, noise, one_host, run_all, text, wait_alert, wait_idle,
 };
 use anyhow::Result;
 use serde_json::{Value, json};
@@ -68,6 +68,10 @@ fn empty_hosts_a_target_and_its_key_bring_the_whole_pool_back() -> Result<()> {
          vm create diskless --kernel probe --vcpus 1 --memory 32MiB
          secret create key nas.key; user create ann --role viewer --out ann.toml; volume create gone --size 1MiB
          backup plan create all --target nas --all --at 02:00 --keep last=1")?;
+    let hook = std::net::TcpListener::bind("127.0.0.1:0")?;
+    hook.set_nonblocking(true)?;
+    std::fs::write(pool.dir().join("hook.url"), format!("http://{}/", hook.local_addr()?))?;
+    run_all(&pool, "notification create hook --url-file hook.url")?;
     let unprotected =
         || Ok::<_, anyhow::Error>(pool.poolctl(&["backup", "unprotected", "-o", "name"])?.ok()?.stdout);
     assert_eq!(unprotected()?, "volume/archive\nvolume/gone\ntemplate/base\n");
@@ -82,8 +86,13 @@ fn empty_hosts_a_target_and_its_key_bring_the_whole_pool_back() -> Result<()> {
 
     let files = || target.bash("find nas/vms nas/target.json -type f -printf '%p %T@\\n' | sort");
     let untouched = files()?;
+    pool.run("notification delete hook")?;
     recover_on(&spare, &target)?;
     run_all(&spare, "backup restore --all; backup verify --all")?;
+    wait_alert(&spare, "backup-failed", true)?;
+    let channel = &spare.items(&["notification", "list"])?[0];
+    assert!(channel["sent_ms"] == 0 && text(&channel["problem"]).contains("silent"), "{channel}");
+    assert!(hook.accept().is_err(), "the rehearsal has notified the original's channel");
     spare.refuses("backup plan run all", "read-only")?;
     assert_eq!((&spare.vm("db")?["nics"], files()?), (&json!([]), untouched));
 

@@ -3,6 +3,7 @@
 mod access;
 mod alerts;
 mod api;
+mod dry_runs;
 mod governance;
 mod json_api;
 mod login;

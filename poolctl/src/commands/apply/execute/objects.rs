@@ -251,7 +251,12 @@ pub async fn backup_plan(step: &Step, wanted: &Settings, client: &Client) -> Res
         test: after.get("test"),
         paused: after.get("paused"),
     };
-    let request = v1::BackupPlanRequest { meta: new_meta(), name: step.name.clone(), spec: Some(spec) };
+    let request = v1::BackupPlanRequest {
+        meta: new_meta(),
+        name: step.name.clone(),
+        spec: Some(spec),
+        fields: Vec::new(),
+    };
     match step.action {
         Action::Create => call!(client, Plans, create, request).await.map(drop),
         _ => call!(client, Plans, set, request).await.map(drop),

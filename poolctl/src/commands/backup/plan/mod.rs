@@ -95,7 +95,7 @@ pub async fn run(command: PlanCommand, session: &mut Session) -> Result<(), Fail
     match command {
         PlanCommand::Create { name, settings } => {
             let spec = Some(settings.apply(BackupPlanSpec::default())?);
-            let request = BackupPlanRequest { meta: new_meta(), name, spec };
+            let request = BackupPlanRequest { meta: new_meta(), name, spec, fields: Vec::new() };
             let plan = call!(session.client, Plans, create, request).await?;
             report(session, &plan, "created")
         }
@@ -159,7 +159,7 @@ async fn change(
     let plan = plans.into_iter().find(|plan| keys(plan).contains(name));
     let BackupPlan { name, spec, .. } = plan.ok_or_else(|| not_found("plan", name))?;
     let spec = Some(edit(spec.unwrap_or_default())?);
-    let request = BackupPlanRequest { meta: new_meta(), name, spec };
+    let request = BackupPlanRequest { meta: new_meta(), name, spec, fields: Vec::new() };
     let plan = call!(session.client, Plans, set, request).await?;
     report(session, &plan, "changed")
 }

@@ -72,7 +72,7 @@ pub(super) fn view(alert: &Alert) -> v1::Alert {
         severity: rule.severity.as_str().to_owned(),
         object: alert.object.clone(),
         message: alert.message.clone(),
-        remedy: rule.remedy.to_owned(),
+        remedy: alert.remedy(),
         state: state.to_owned(),
         since_ms: alert.since_ms,
         raised_ms: alert.raised_ms.unwrap_or_default(),

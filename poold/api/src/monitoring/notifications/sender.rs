@@ -75,7 +75,7 @@ impl Sender {
         loop {
             polling::next(POLL_INTERVAL).await;
             let state = context.consensus.local();
-            let Some(channel) = state.channels.get(&name) else { continue };
+            let Some(channel) = state.channels.get(&name).filter(|_| !state.is_rehearsal()) else { continue };
             // The network fault that held up the `no-quorum` alert is over, so its backoff must not delay other alerts.
             if context.consensus.is_in_contact() && self.no_quorum.is_none() && self.local.take().is_some() {
                 (self.paused, self.backoff) = (None, Duration::ZERO);

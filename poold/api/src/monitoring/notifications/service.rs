@@ -60,7 +60,11 @@ impl NotificationService for NotificationApi {
     ) -> Result<Response<ListNotificationChannelsResponse>, Status> {
         require_user(&request)?;
         let state = self.context.fresh().await;
-        let channels = state.channels.values().map(view).collect();
+        let mut channels: Vec<_> = state.channels.values().map(view).collect();
+        for channel in channels.iter_mut().filter(|_| state.is_rehearsal()) {
+            "it is silent until this recovered pool takes over a backup target"
+                .clone_into(&mut channel.problem);
+        }
         let list =
             ListNotificationChannelsResponse { revision: state.revision, channels, ..Default::default() };
         pagination::answer(request.get_ref(), list)

@@ -6,14 +6,14 @@
 use super::calls::Call;
 use super::failure::Failure;
 use super::{NDJSON, blocking, response_of};
+use crate::raw_decoder::RawDecoder;
 use crate::web::http_errors::error_json;
-use bytes::{Buf as _, Bytes};
+use bytes::Bytes;
 use futures::stream;
 use http_body_util::StreamBody;
 use hyper::body::Frame;
 use prost_reflect::{DynamicMessage, SerializeOptions};
 use tonic::body::Body;
-use tonic::codec::{DecodeBuf, Decoder};
 use tonic::codegen::http::{HeaderValue, Response, header};
 use tonic::{Code, Status, Streaming};
 
@@ -22,18 +22,6 @@ const FORM: SerializeOptions = SerializeOptions::new()
     .use_proto_field_name(true)
     .stringify_64_bit_integers(false)
     .skip_default_fields(false);
-
-/// Yields the messages of a gRPC body without decoding them.
-struct RawDecoder;
-
-impl Decoder for RawDecoder {
-    type Item = Bytes;
-    type Error = Status;
-
-    fn decode(&mut self, message: &mut DecodeBuf<'_>) -> Result<Option<Bytes>, Status> {
-        Ok(Some(message.copy_to_bytes(message.remaining())))
-    }
-}
 
 /// Translates a response. Headers such as cookies and the state's age are kept, also for an error.
 pub async fn from_grpc(call: &'static Call, answer: Response<Body>) -> Response<Body> {

@@ -270,9 +270,23 @@ impl Change<'_> {
     }
 
     pub(crate) fn delete_access_token(&mut self, id: TokenId) -> Applied {
-        find_mut(&mut self.state.access_tokens, &id, ObjectKind::Token)?;
+        let token = find_mut(&mut self.state.access_tokens, &id, ObjectKind::Token)?.clone();
         self.state.access_tokens.remove(&id);
-        self.event(EventKind::Token, format!("access token {id}"), format!("revoked by {}", self.principal));
+        if token.session_ends_ms.is_some()
+            && self.state.has_feature(crate::features::Feature::AttributedEvents)
+        {
+            self.event(
+                EventKind::Token,
+                format!("user {}", token.user),
+                "logged out of a session".to_owned(),
+            );
+        } else {
+            self.event(
+                EventKind::Token,
+                format!("access token {id}"),
+                format!("revoked by {}", self.principal),
+            );
+        }
         Ok(Outcome::Token(id))
     }
 

@@ -5,6 +5,7 @@
 
 use crate::{
     apply::Change,
+    features::Feature,
     rejection::{BackupRejection, Rejection},
     state::{
         BackupSource, BackupWork, Desired, EventKind, Group, NicSpec, Replacement, StopMode, TaskState, Vm,
@@ -72,6 +73,7 @@ impl Change<'_> {
         let was_present = before.is_some();
         let retired_name = self.state.free_vm_name(&name, "old");
         let index = self.index;
+        let firewalls = [old, new].map(|vm| (vm, self.state.rule_set_names(vm)));
         let owners =
             before.as_ref().map(|vm| self.state.access_labels(&vm.metadata.labels)).unwrap_or_default();
         let restored = self.vm_mut(new)?;
@@ -93,9 +95,17 @@ impl Change<'_> {
                 old,
                 format!("replaced by its backup, and renamed to {retired_name}"),
             );
+            let kept = format!("the former VM is kept as {retired_name}");
             self.state
                 .vms
                 .insert(old, Vm { name: retired_name, desired: Desired::Stopped, problem: None, ..retired });
+            if self.state.has_feature(Feature::FaithfulCopies) {
+                // Both VMs have other labels now, and may no longer match a selector.
+                firewalls.into_iter().try_for_each(|(vm, former)| self.keep_filtered(vm, former))?;
+                if !is_lost {
+                    self.note_in_task(task, &kept);
+                }
+            }
             self.hand_over(old, new)?;
             self.relabel_own_disks(old, &[])?;
             self.relabel_own_disks(new, &returned)?;

@@ -6,16 +6,17 @@ use crate::{
     apply::{Change, check_name, check_object_limit, find_mut},
     command::{CreateVm, ImportedDisk, RestoreDetails, RestoredVm, SavedTemplate, TransferEnd},
     entry::Seed,
+    features::Feature,
     limits::VMS_MAX,
     rejection::{BackupRejection, ObjectKind, Rejection, VmRejection},
     state::{
-        BackupJob, BackupSource, BackupWork, Desired, DiskProvisioning, HaPolicy, JobAttempt, Metadata,
-        NewTemplate, NicSpec, PoolState, Product, Provisioning, Replacement, RestoreOptions, StopMode,
-        TaskKind, VmSpec,
+        BackupJob, BackupSource, BackupWork, Desired, DiskProvisioning, EventKind, HaPolicy, JobAttempt,
+        Metadata, NewTemplate, NicSpec, PoolState, Product, Provisioning, Replacement, RestoreOptions,
+        StopMode, TaskKind, VmSpec,
     },
 };
 use std::net::Ipv4Addr;
-use types::{ByteCount, VmId, VolumeId, backup::BackupContent};
+use types::{ByteCount, TaskId, VmId, VolumeId, backup::BackupContent};
 
 fn restored_kind(content: BackupContent, options: &RestoreOptions) -> ObjectKind {
     match (content, &options.folder) {
@@ -65,7 +66,7 @@ impl PoolState {
         change.store_seed_texts(&vm.seed_texts)?;
         change.free_addresses_of_lost(options)?;
         let mut spec = self.restored_spec(vm, &disks);
-        change.restore_network_settings(&options.name, &mut spec, &vm.rule_sets)?;
+        change.restore_network_settings(&options.name, &mut spec, vm)?;
         change.checked_spec(VmId(change.index), &spec).map(drop)
     }
 
@@ -136,7 +137,9 @@ impl PoolState {
         self.vms.values().map(|vm| vm.name.as_str()).chain(self.pending_vm_names()).all(|other| other != name)
     }
 
-    pub(super) fn free_vm_name(&self, name: &str, suffix: &str) -> String {
+    /// Returns `NAME-SUFFIX`, with a number if that is taken.
+    #[must_use]
+    pub fn free_vm_name(&self, name: &str, suffix: &str) -> String {
         free_name(name, suffix, |name| self.is_vm_name_free(name))
     }
 
@@ -191,7 +194,7 @@ impl Change<'_> {
                 let macs: Vec<_> = vm.spec.nics.iter().map(|nic| nic.mac).collect();
                 let volumes = if options.is_original { details.volumes.clone() } else { Vec::new() };
                 let Some(old) = options.replace else {
-                    let new = self.create_restored(options.name.clone(), vm, &disks)?;
+                    let new = self.create_restored(job.task, options.name.clone(), vm, &disks)?;
                     note_new_macs(self.vm_mut(new)?, &macs);
                     self.label_as_copies(job.task, details)?;
                     self.return_volumes(job.task, &volumes, None)?;
@@ -202,8 +205,21 @@ impl Change<'_> {
                     return self.complete_job(&job);
                 };
                 self.free_addresses_of_lost(options)?;
-                let new =
-                    self.create_restored(self.state.free_vm_name(&options.name, "restored"), vm, &disks)?;
+                let new = self.create_restored(
+                    job.task,
+                    self.state.free_vm_name(&options.name, "restored"),
+                    vm,
+                    &disks,
+                )?;
+                if self.state.has_feature(Feature::AttributedEvents) {
+                    self.state.events.edit_revision(self.index, |event| {
+                        if event.kind == EventKind::VmCreated {
+                            event.object = format!("vm {}", options.name);
+                            event.message =
+                                "is restored from its backup, and takes over once it has stopped".to_owned();
+                        }
+                    });
+                }
                 self.label_as_copies(job.task, details)?;
                 self.state.temporary_vms.insert(new, job.task);
                 self.job_mut(job.task)?.replacement =
@@ -213,8 +229,9 @@ impl Change<'_> {
             (BackupWork::Test { .. }, Some(vm), _) if job.test_vm.is_none() => {
                 let mut vm = vm.clone();
                 (vm.spec.ha, vm.spec.nics) = (HaPolicy::None, Vec::new());
-                (vm.spec.firewall, vm.rule_sets) = Default::default();
+                (vm.spec.firewall, vm.rule_sets, vm.peer_sets) = Default::default();
                 let new = self.create_restored(
+                    job.task,
                     self.state.free_vm_name("backup-test", &job.task.0.to_string()),
                     &vm,
                     &disks,
@@ -283,12 +300,13 @@ impl Change<'_> {
     /// Creates a VM with the addresses of its backup, as far as they are free.
     fn create_restored(
         &mut self,
+        task: TaskId,
         name: String,
         vm: &RestoredVm,
         disks: &[VolumeId],
     ) -> Result<VmId, Rejection> {
         let (id, mut spec) = (VmId(self.index), self.state.restored_spec(vm, disks));
-        self.restore_network_settings(&name, &mut spec, &vm.rule_sets)?;
+        let selected = self.restore_network_settings(&name, &mut spec, vm)?;
         let kept: Vec<_> =
             spec.nics.iter().map(|nic| nic.ip.filter(|ip| self.state.is_address_free(nic, *ip))).collect();
         self.store_seed_texts(&vm.seed_texts)?;
@@ -296,6 +314,9 @@ impl Change<'_> {
         self.mark_empty(&vm.empty_volumes);
         self.create_vm(&CreateVm { name, spec })?;
         self.prune_seed_texts();
+        // The VM gets the labels of its task at the end of this entry.
+        let labels = self.state.task(task)?.metadata.labels.clone();
+        self.attach_unselected(id, &labels, selected)?;
         self.vm_mut(id)?.libtpms = vm.libtpms;
         let spec = &mut self.vm_mut(id)?.spec;
         let mut nics = spec.nics.clone();

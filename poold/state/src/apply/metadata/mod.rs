@@ -34,6 +34,7 @@ impl Change<'_> {
         let inherited = inheritance::for_new_objects(&before, &scope, command, requested)?;
         let outcome = self.dispatch(command)?;
         access::check_effects(&before, self.state, &scope, command)?;
+        self.attribute_events(&before);
         self.pass_on_metadata(&before, command, &inherited)?;
         self.check_enforceable(&before)?;
         Ok(outcome)

@@ -4,6 +4,7 @@ use crate::replay::OldRule;
 use crate::{
     apply::{Applied, Change, check_name, check_object_limit},
     command::CreateNetwork,
+    features::Feature,
     limits::{DNS_MAX, EXCLUSIONS_MAX, NETWORKS_MAX, OPEN_RANGES_MAX, VM_NICS_MAX},
     outcome::Outcome,
     rejection::{NetworkRejection, ObjectKind, Rejection},
@@ -58,7 +59,8 @@ impl PoolState {
                 return Err(NetworkRejection::SubnetTaken { subnet, taken, network: network.name.clone() });
             }
         }
-        if is_nat {
+        // A host would take the packets of a private network with its own subnet for its own, or translate them.
+        if is_nat || (*link == NetworkLink::Private && self.has_feature(Feature::CheckedPrivateSubnets)) {
             self.members().try_for_each(|host| check_no_overlap_with_host(subnet, host))
         } else {
             Ok(())

@@ -10,6 +10,7 @@ mod policy;
 mod private;
 #[cfg(test)]
 pub(crate) mod private_tests;
+mod restored_rule_sets;
 mod routers;
 mod rule_sets;
 mod settings;

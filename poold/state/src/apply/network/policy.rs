@@ -7,7 +7,7 @@ use crate::{
 use std::net::IpAddr;
 use types::firewall::{Peer, PeerGroup};
 use types::traffic::{Direction, IpPrefix, Service};
-use types::{NetworkId, nic::NicOptions};
+use types::{NetworkId, labels::Labels, nic::NicOptions};
 
 fn everywhere() -> Vec<IpPrefix> {
     [IpAddr::from([0_u8; 4]), [0_u8; 16].into()].into_iter().filter_map(|ip| IpPrefix::new(ip, 0)).collect()
@@ -16,9 +16,13 @@ fn everywhere() -> Vec<IpPrefix> {
 impl RuleSet {
     #[must_use]
     pub fn applies_to(&self, vm: &Vm) -> bool {
-        let labels = &vm.metadata.labels;
-        vm.spec.firewall.contains(&self.name)
-            || (!self.selector.is_empty() && self.selector.matches(labels) && covers(&self.owner, labels))
+        vm.spec.firewall.contains(&self.name) || self.selects(&vm.metadata.labels)
+    }
+
+    /// Returns whether a VM with these labels has the rule set without naming it.
+    #[must_use]
+    pub fn selects(&self, labels: &Labels) -> bool {
+        !self.selector.is_empty() && self.selector.matches(labels) && covers(&self.owner, labels)
     }
 }
 

@@ -32,7 +32,8 @@ impl PoolState {
     }
 
     /// Returns whether a limited role may run a command. It manages its own private networks, but can't open the hosts.
-    pub(crate) fn scope_permits(&self, scope: &Labels, command: &NetworkCommand) -> bool {
+    #[must_use]
+    pub fn scope_permits(&self, scope: &Labels, command: &NetworkCommand) -> bool {
         let owns = |id| self.private_networks.get(id).is_some_and(|it| covers(scope, &it.owner));
         match command {
             NetworkCommand::CreatePrivate { create, automatic, .. } => {
@@ -75,6 +76,12 @@ impl PoolState {
         mtus.min().unwrap_or(LINK_MTU_DEFAULT).min(LINK_MTU_MAX)
     }
 
+    /// Returns the largest MTU of a private network, with or without encryption.
+    #[must_use]
+    pub fn private_mtu(&self, plain: bool) -> u32 {
+        self.underlay_mtu().saturating_sub(VXLAN_BYTES + if plain { 0 } else { WIREGUARD_BYTES })
+    }
+
     /// Returns a unique local prefix (RFC 4193) with the pool's global ID.
     fn ula(&self, vni: u32) -> Option<IpPrefix> {
         let ([a, b, c, d, e, ..], [.., high, low]) =
@@ -114,15 +121,14 @@ impl Change<'_> {
             vni: (1..)
                 .find(|vni| self.state.private_networks.values().all(|it| it.vni != *vni))
                 .unwrap_or_default(),
-            owner: self.state.scope_of(self.principal),
+            owner: Some(self.state.scope_of(self.principal))
+                .filter(|it| !it.is_empty())
+                .unwrap_or_else(|| change.owner.clone()),
             ..PrivateNetwork::default()
         });
         new.plain = change.plain.unwrap_or(new.plain);
         if old.as_ref().is_none_or(|old| old.plain != new.plain) {
-            new.mtu = self
-                .state
-                .underlay_mtu()
-                .saturating_sub(VXLAN_BYTES + if new.plain { 0 } else { WIREGUARD_BYTES });
+            new.mtu = self.state.private_mtu(new.plain);
         }
         new.mtu = change.mtu.unwrap_or(new.mtu);
         new.preferred_host =

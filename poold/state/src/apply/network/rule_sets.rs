@@ -4,7 +4,7 @@ use crate::{
     apply::{
         Applied, Change, audit::Action, check_name, check_object_limit, metadata::outside, truncate_text,
     },
-    command::{FirewallCommand, RuleSetChange},
+    command::{FirewallCommand, RestoredVm, RuleSetChange},
     limits::{FIREWALL_RULES_MAX, RULE_SETS_MAX, VM_RULE_SETS_MAX},
     outcome::Outcome,
     rejection::{NetworkRejection, ObjectKind, Rejection},
@@ -90,7 +90,7 @@ impl Change<'_> {
         }
     }
 
-    fn new_rule_set(&self, name: &str) -> Result<RuleSet, Rejection> {
+    pub(super) fn new_rule_set(&self, name: &str) -> Result<RuleSet, Rejection> {
         check_name(ObjectKind::Firewall, name, self.state.rule_sets.keys().map(String::as_str))?;
         check_object_limit(ObjectKind::Firewall, self.state.rule_sets.len(), RULE_SETS_MAX)?;
         if ["any", "none"].contains(&name) {
@@ -108,7 +108,11 @@ impl Change<'_> {
         })
     }
 
-    fn store_rule_set(&mut self, mut set: RuleSet, change: &RuleSetChange) -> Result<(), Rejection> {
+    pub(super) fn store_rule_set(
+        &mut self,
+        mut set: RuleSet,
+        change: &RuleSetChange,
+    ) -> Result<(), Rejection> {
         for (direction, rules) in [(Direction::In, &change.inbound), (Direction::Out, &change.outbound)] {
             if let Some(rules) = rules {
                 set.rules.retain(|rule| rule.direction != direction);
@@ -128,7 +132,9 @@ impl Change<'_> {
         vm: VmId,
         names: &BTreeSet<String>,
     ) -> Result<(), Rejection> {
-        if let Some(name) = names.iter().nth(VM_RULE_SETS_MAX) {
+        // A restore may have attached more, in place of selectors.
+        let is_known = self.state.vms.get(&vm).is_some_and(|vm| names.is_subset(&vm.spec.firewall));
+        if let Some(name) = names.iter().nth(VM_RULE_SETS_MAX).filter(|_| !is_known) {
             return Err(invalid(name, format!("a VM can name at most {VM_RULE_SETS_MAX} rule sets")));
         }
         let scope = self.state.scope_of(self.principal);
@@ -160,23 +166,18 @@ impl Change<'_> {
         Ok(())
     }
 
-    /// Recreates the rule sets of a restored VM that the pool lacks, and drops the NIC options that it can't have.
+    /// Recreates the rule sets of a restored VM that the pool lacks, and drops the NIC options that it can't have. Returns
+    /// the sets that reached the original by their selectors.
     pub(crate) fn restore_network_settings(
         &mut self,
         name: &str,
         spec: &mut VmSpec,
-        sets: &[RuleSet],
-    ) -> Result<(), Rejection> {
-        for saved in sets {
-            if !self.state.rule_sets.contains(&saved.name) {
-                let new = self.new_rule_set(&saved.name)?;
-                let owner = if new.owner.is_empty() { &saved.owner } else { &new.owner }.clone();
-                self.store_rule_set(
-                    RuleSet { rules: saved.rules.clone(), owner, ..new },
-                    &RuleSetChange::default(),
-                )?;
-            }
-        }
+        vm: &RestoredVm,
+    ) -> Result<Vec<String>, Rejection> {
+        let names = self.restore_rule_sets(vm)?;
+        let selected = vm.rule_sets.iter().filter(|set| !spec.firewall.contains(&set.name));
+        let selected = selected.map(|set| names.of(&set.name)).collect();
+        spec.firewall = spec.firewall.iter().map(|name| names.of(name)).collect();
         for nic in &mut spec.nics {
             for reason in self.state.drop_unusable_options(self.principal, VmId(self.index), nic) {
                 let message = format!(
@@ -186,6 +187,6 @@ impl Change<'_> {
                 self.event(EventKind::VmChanged, format!("vm {name}"), message);
             }
         }
-        Ok(())
+        Ok(selected)
     }
 }

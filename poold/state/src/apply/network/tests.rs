@@ -259,7 +259,7 @@ fn a_vm_that_boots_where_somebody_has_its_address_gets_another() {
     let report = in_use(&pool, &[2, 3]);
     pool.accept(report);
     assert_eq!(ip(&pool), Some(4));
-    let told = pool.state.events.iter().next_back().unwrap().message.clone();
+    let told = pool.state.events.of_revision(pool.state.revision).last().unwrap().message.clone();
     assert_eq!(told, "10.7.0.2 belongs to 52:54:00:00:00:01, outside the pool; vm web gets 10.7.0.4");
     // New NICs get never-used addresses first, then addresses that machines outside the pool were seen using earlier.
     let create = vm_on(&pool, "db", &[lan; 3]);

@@ -4,6 +4,7 @@ use crate::replay::OldRule;
 use crate::{
     apply::{Applied, Change, check_name, check_object_limit},
     command::{CloneSource, CreateVm},
+    features::Feature,
     limits::{PLANNED_WORK_MS, VMS_MAX},
     outcome::Outcome,
     rejection::{ObjectKind, Rejection, VolumeRejection},
@@ -13,7 +14,7 @@ use crate::{
         VmState, Volume,
     },
 };
-use types::{SnapshotId, TaskId, VmId, VolumeId};
+use types::{Epoch, SnapshotId, TaskId, VmId, VolumeId};
 
 /// The next step of a VM clone.
 enum Step {
@@ -205,6 +206,19 @@ impl Change<'_> {
         if let Some(container) = &mut of_origin.container {
             let copies: Vec<_> = cloning.spec.disk_volumes().zip(disks.iter().copied()).collect();
             container.mounts = container.mounts_of_copies(&copies);
+        }
+        // The first password may have been changed in the guest long ago. A container's agent sets it at every boot.
+        let has_booted = self
+            .state
+            .vms
+            .get(&cloning.source)
+            .is_none_or(|origin| origin.epoch > Epoch(0) || origin.is_copy);
+        if let Some(seed) = &mut of_origin.seed
+            && has_booted
+            && of_origin.container.is_none()
+            && self.state.has_feature(Feature::FaithfulCopies)
+        {
+            (seed.password_hash, seed.keeps_passwords) = (None, true);
         }
         let spec = VmSpec {
             disks: disks.iter().copied().map(DiskSpec::from).collect(),

@@ -17,7 +17,7 @@ use crate::{
     command::LastSequence,
     outcome::Outcome,
     rejection::{Rejection, VmRejection},
-    spec::{NicSpec, VmSpec},
+    spec::{NicSpec, Setting, VmSpec},
     state::{Desired, EventKind, Vm},
 };
 use std::collections::BTreeSet;
@@ -76,6 +76,19 @@ impl Vm {
         let is_wanted = |nic: &NicSpec| self.spec.nics.iter().any(|it| it.is_same_device(nic));
         let stays = move |nic: &NicSpec| is_wanted(nic) && plugged.contains(&nic.mac);
         self.running_spec().nics.iter().filter(move |nic| !stays(nic)).filter_map(|nic| nic.mac)
+    }
+
+    /// Returns whether a pending setting takes effect as soon as the guest accepts or releases a device.
+    #[must_use]
+    pub fn waits_for_guest(&self, setting: Setting) -> bool {
+        let has_bus = self.running_spec().pci.is_some() && self.spec.pci.is_some();
+        has_bus
+            && match setting {
+                Setting::Disks => self.disks_to_plug().chain(self.disks_to_release()).next().is_some(),
+                Setting::Nics => self.nics_to_plug().chain(self.nics_to_release()).next().is_some(),
+                Setting::Memory => self.memory_now() != self.running_spec().memory,
+                _ => false,
+            }
     }
 
     /// Returns the memory size with which the guest booted, or will boot.

@@ -59,8 +59,10 @@ impl Change<'_> {
         if vm.import.is_some() {
             vm.attached().into_iter().try_for_each(|disk| self.check_no_transfer_session(disk))?;
         }
+        let firmware = vm.firmware_volume.filter(|_| self.state.has_feature(Feature::FaithfulCopies));
         for disk in vm.attached() {
-            self.volume_mut(disk)?.attached_to = None;
+            let volume = self.volume_mut(disk)?;
+            (volume.attached_to, volume.was_firmware) = (None, Some(disk) == firmware);
         }
         self.forget_backup_source(BackupSource::Vm(id))?;
         self.dissolve_vm_snapshots(id)?;

@@ -16,12 +16,18 @@ use crate::{
     state::{PoolState, Rewriting, SnapshotPurpose, TaskState, Vm, VmRevert, VmSnapshot, VolumeWork},
 };
 use std::collections::BTreeSet;
-use types::{TaskId, VmId, VmSnapshotId, VolumeId};
+use types::{TaskId, VmId, VmSnapshotId, VolumeId, feature::Feature, labels::is_claim};
 
 impl PoolState {
     /// If `task` reverts a VM, returns the snapshot taken automatically before that revert.
     fn vm_revert_of(&self, task: TaskId) -> Option<&VmSnapshot> {
         self.vm_snapshots.get(&VmSnapshotId(task.0)).filter(|before| before.revert.is_some())
+    }
+
+    /// Returns whether a VM's revert includes this disk. A Kubernetes claim belongs to its pod, not to the node.
+    fn reverts_with_vm(&self, disk: VolumeId) -> bool {
+        !self.has_feature(Feature::FaithfulCopies)
+            || self.volumes.get(&disk).is_none_or(|volume| !is_claim(&volume.name, &volume.metadata.labels))
     }
 
     /// Returns a container's volumes that a successful revert has returned to the time before their first use.
@@ -50,12 +56,18 @@ impl Change<'_> {
             self.return_to_root_of(&snapshot)?;
         }
         let vm = self.state.vm(snapshot.vm)?;
-        let then: BTreeSet<VolumeId> = snapshot.disks.iter().map(|disk| disk.volume).collect();
+        let then: BTreeSet<VolumeId> = snapshot
+            .disks
+            .iter()
+            .map(|disk| disk.volume)
+            .filter(|id| self.state.reverts_with_vm(*id))
+            .collect();
         if !only_common && vm.spec.root().is_some_and(|root| !then.contains(&root)) {
             let (vm, snapshot) = (vm.name.clone(), self.state.vm_snapshot_name(id));
             return Err(ContainerRejection::RootReplaced { vm, snapshot }.into());
         }
-        let now: BTreeSet<VolumeId> = vm.spec.volumes().collect();
+        let now: BTreeSet<VolumeId> =
+            vm.spec.volumes().filter(|id| self.state.reverts_with_vm(*id)).collect();
         let differ: Vec<String> = then
             .symmetric_difference(&now)
             .filter(|id| Some(**id) != vm.firmware_volume)
@@ -103,6 +115,14 @@ impl Change<'_> {
         }
         self.record_vm_revert(self.state.vm_snapshot(to)?.vm, to.0)?;
         let snapshot = self.state.vm_snapshot(to)?;
+        if !snapshot.disks.iter().all(|disk| self.state.reverts_with_vm(disk.volume)) {
+            // Saved memory has the page cache of the volumes as they were, and would corrupt them.
+            self.note_in_task(
+                task,
+                "the volumes of Kubernetes claims keep their data, and the guest will boot",
+            );
+            return Ok(());
+        }
         let now = &self.state.vm(snapshot.vm)?.spec;
         if let Some(setting) = snapshot.memory.as_ref().and_then(|memory| changed_setting(&memory.spec, now))
         {
@@ -148,7 +168,8 @@ impl Change<'_> {
         let kept: Vec<VolumeId> =
             self.state.vm_snapshot(before)?.disks.iter().map(|disk| disk.volume).collect();
         let mut parts = Vec::new();
-        for disk in snapshot.disks.iter().filter(|disk| kept.contains(&disk.volume)) {
+        let reverts = |id: VolumeId| kept.contains(&id) && self.state.reverts_with_vm(id);
+        for disk in snapshot.disks.iter().filter(|disk| reverts(disk.volume)) {
             self.check_not_rewriting(disk.volume)?;
             self.check_not_served(disk.volume)?;
             let snapshot = disk.snapshot.ok_or(Rejection::TaskEnded { task: snapshot.task() })?;

@@ -165,10 +165,9 @@ impl Change<'_> {
             TransferPurpose::Export => "reads",
             TransferPurpose::Update => "updates",
         };
-        self.service_event(
-            id,
-            format!("host {} {word} it, for {}", self.state.host_name(host), self.principal),
-        );
+        let is_attributed = self.state.has_feature(crate::features::Feature::AttributedEvents);
+        let client = if is_attributed { String::new() } else { format!(", for {}", self.principal) };
+        self.service_event(id, format!("host {} {word} it{client}", self.state.host_name(host)));
         Ok(())
     }
 

@@ -5,12 +5,12 @@ mod operations;
 use super::{JUMP, Losses, Recovery, RecoveryError, is_another_log, recover};
 use crate::{
     Command, Outcome, PoolState, Seed,
-    command::{HostFacts, IsrChange, VmCommand, VolumeCommand},
+    command::{HostFacts, IsrChange, UserCommand, VmCommand, VolumeCommand},
     features::NEWEST,
     fixture::{Pool, hosts_of, incarnation},
     invariants,
     limits::EPOCH_HISTORY_MAX,
-    state::{EpochStart, HaPolicy, Position},
+    state::{EpochStart, HaPolicy, Position, Role},
     stored::{Claims, StoreContents},
 };
 use std::collections::BTreeSet;
@@ -44,6 +44,26 @@ fn the_survivors_are_the_pool_and_everything_else_is_behind_them() {
     assert_eq!(state.vm(here).unwrap().placement, Some(hosts[0]));
     assert_eq!(state.vm(there).unwrap().placement, None);
     assert_eq!(invariants::check_step(&pool.state, &state), Ok(()));
+}
+
+#[test]
+fn a_recovery_from_a_backup_revives_no_key_that_was_revoked_after_it() {
+    let mut pool = Pool::new(3);
+    for name in ["ann", "bob"] {
+        let (name, scope) = (name.to_owned(), Default::default());
+        pool.accept(Command::User(UserCommand::CreateUser {
+            name,
+            role: Role::Admin,
+            key_hash: [1; 32],
+            scope,
+        }));
+    }
+    let backup = pool.state.clone();
+    pool.accept(Command::User(UserCommand::DeleteUser { name: "ann".into() }));
+    pool.accept(Command::User(UserCommand::RotateUser { name: "bob".into(), key_hash: [2; 32] }));
+    let (state, _) = recover(&backup, &Recovery { newest: Some(&pool.state), ..of(&pool.hosts()) }).unwrap();
+    let roles = [("ann", 1), ("bob", 1), ("bob", 2)].map(|(name, key)| state.role_of(name, &[key; 32]));
+    assert_eq!(roles, [None, None, Some(Role::Admin)]);
 }
 
 #[test]

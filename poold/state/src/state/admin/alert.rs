@@ -107,6 +107,30 @@ pub struct Alert {
 }
 
 impl Alert {
+    /// Returns the remedy of the alert's rule, with the name of the object in each command that takes that kind of object.
+    #[must_use]
+    pub fn remedy(&self) -> String {
+        let (kind, name) = self.object.rsplit_once(' ').unwrap_or(("", &self.object));
+        let source = if kind == "pool" { "pool/".to_owned() } else { format!("{kind}/{name}") };
+        let remedy = match (self.kind, kind) {
+            (AlertKind::BackupFailed, "backup target") => {
+                "`poolctl backup target check NAME`; remove the cause, and repeat what failed".to_owned()
+            }
+            (AlertKind::BackupFailed, "backup plan") => {
+                "remove the cause, then run `poolctl backup plan run NAME`".to_owned()
+            }
+            (AlertKind::BackupFailed | AlertKind::BackupOld, _) => {
+                format!(
+                    "`poolctl task list` shows waiting and failed runs; remove the cause, then run `poolctl backup run {source}`"
+                )
+            }
+            (AlertKind::BackupDamaged, _) => self.kind.rule().remedy.replace("NAME", &source),
+            (AlertKind::ReplicasBelowDefault, _) => return self.kind.rule().remedy.replace("NAME", "VOLUME"),
+            _ => self.kind.rule().remedy.to_owned(),
+        };
+        remedy.replace("NAME", name)
+    }
+
     /// Returns whether the alert has been raised and has not ended.
     #[must_use]
     pub fn is_raised(&self) -> bool {

@@ -91,6 +91,9 @@ pub struct RestoreOptions {
     pub discard_lost: bool,
     #[serde(default, skip_serializing_if = "crate::form::is_default")]
     pub skip_damaged: bool,
+    /// Whether the backup is another pool's. Set from level 8 on.
+    #[serde(default, skip_serializing_if = "crate::form::is_default")]
+    pub is_foreign: bool,
 }
 
 /// A source at one instant. It is kept between attempts, so that an absent target doesn't freeze the guest repeatedly.

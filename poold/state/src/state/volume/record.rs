@@ -122,6 +122,9 @@ pub struct Volume {
     /// Set while the volume is in the trash.
     #[serde(default, skip_serializing_if = "crate::form::is_default")]
     pub trashed: Option<Trashed>,
+    /// Whether it was the firmware volume of a VM that has been deleted. Recorded from level 8 on.
+    #[serde(default, skip_serializing_if = "crate::form::is_default")]
+    pub was_firmware: bool,
 }
 
 /// A running move of a replica. Both stores are among the volume's replicas, but `to` does not count toward their number.
@@ -181,6 +184,7 @@ impl Volume {
             backed_up_as: None,
             unclean: false,
             trashed: None,
+            was_firmware: false,
             scrub_cursors: Vec::new(),
             metadata: Default::default(),
         }

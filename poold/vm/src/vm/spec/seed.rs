@@ -85,6 +85,7 @@ fn cloud_init(
         // List all NICs for configuration by DHCP, which is available on every network, including the pool's own.
         nics: nics.iter().map(|nic| nic.mac).collect(),
         network_changed: message.network_changed,
+        keeps_passwords: message.keeps_passwords,
         key_resets: message.key_resets.iter().map(reset).collect(),
     };
     let image = if is_windows { seed.windows_image() } else { seed.image() };

@@ -8,6 +8,7 @@ AlertService/List              OK               {}
 BackupTargetService/List       nas              {}
 ClusterService/List            ours-vm          {}
 ClusterService/Show            ours-vm          {"ref": "default"}
+DryRunService/Run              NOT_STOPPED      {"calls": [{"method": "VmService/Delete", "request": "EgdvdXJzLXZt"}]}
 EventService/List              ours-vm          {}
 EventService/Watch             ours             {}
 GroupService/List              ours-group       {}

@@ -167,7 +167,8 @@ fn memory_of_requests_and_events_is_bounded_and_says_from_where_it_is_complete()
     let oldest = events.oldest_revision();
     assert!(oldest > 0 && events.since(oldest - 1).is_none());
     let all = events.since(oldest).expect("the log reaches back so far").count();
-    assert_eq!(all, events.iter().count());
+    assert_eq!(all, events.iter().filter(|event| event.revision >= oldest).count());
+    assert!(all >= EVENTS_MAX / 2);
     let last = events.since(pool.state.revision).expect("it is newer").count();
     assert_eq!(last, 1);
 }

@@ -55,6 +55,8 @@ pub(crate) fn restored_vm(spec: &VmSpec) -> RestoredVm {
         seed_texts: Vec::new(),
         empty_volumes: Vec::new(),
         rule_sets: Vec::new(),
+        peer_sets: Vec::new(),
+        is_foreign: false,
     }
 }
 

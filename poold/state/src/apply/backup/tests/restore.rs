@@ -7,8 +7,8 @@ use crate::{
         snapshots::stop,
     },
     command::{
-        CreateNetwork, FoundRepository, ImportedDisk, NetworkCommand, PoolCommand, StopReason, VmCommand,
-        VolumeCommand,
+        CreateNetwork, FirewallCommand, FoundRepository, ImportedDisk, NetworkCommand, PoolCommand,
+        RuleSetChange, StopReason, VmCommand, VolumeCommand,
     },
     spec::PciBus,
     state::{
@@ -211,4 +211,23 @@ fn a_test_vm_is_isolated_and_deleted_however_its_attempt_ends() {
             (1, 1, alerts)
         );
     }
+}
+
+#[test]
+fn a_replacement_leaves_neither_vm_without_the_firewall_of_its_labels() {
+    let (mut pool, vm, spec) = with_nics();
+    let change = RuleSetChange {
+        name: "base".into(),
+        selector: Some("env=prod".parse().unwrap()),
+        ..Default::default()
+    };
+    pool.accept(FirewallCommand::CreateRuleSet(change).into());
+    pool.state.vms.get_mut(&vm).unwrap().metadata.labels.insert("env".into(), "prod".into());
+    let rule_sets = Vec::from_iter(pool.state.rule_sets.values().cloned());
+    let task = pool.begin_job(restore("web", Some(vm)));
+    let new = deliver(&mut pool, task, RestoredVm { rule_sets, ..restored_vm(&spec) });
+    has_stopped(&mut pool, vm);
+    assert_eq!([new, vm].map(|id| pool.vm(id).name.as_str()), ["web", "web-old"]);
+    assert_eq!([new, vm].map(|id| pool.state.rule_set_names(id).len()), [1, 1]);
+    assert_eq!(pool.state.task(task).unwrap().notes, ["the former VM is kept as web-old"]);
 }

@@ -21,6 +21,7 @@ fn command(pool: &Pool, (kind, a, b, c): Roll) -> Command {
         _ => NewExit::Lan { network: lan, ip, prefix_len: (c < 128).then_some(28), gateway: None },
     };
     let change = PrivateChange {
+        owner: Default::default(),
         exit: Some(exit),
         preferred_host: pool.hosts().get(usize::from(a % 4)).copied(),
         ..Default::default()

@@ -229,6 +229,19 @@ fn all_disks_go_back_together_and_the_present_state_stays_for_a_week() {
 }
 
 #[test]
+fn a_revert_of_a_kubernetes_node_leaves_the_volumes_of_its_pods_alone() {
+    let mut pool = Pool::new(3);
+    let (_, disks, id) = kept(&mut pool);
+    let claim = pool.state.volumes.get_mut(&disks[1]).unwrap();
+    claim.metadata.labels.insert(types::labels::CLAIM_LABEL.to_owned(), claim.name.clone());
+    let (before, task) = begin(&mut pool, revert(id, false));
+    keep_present(&mut pool, before, disks);
+    assert_eq!(disks.map(|disk| pool.state.volume(disk).unwrap().rewriting.is_some()), [true, false]);
+    settle(&mut pool);
+    assert_eq!(pool.task_state(task), "done");
+}
+
+#[test]
 fn when_one_disk_can_not_go_back_all_get_the_state_before() {
     let mut pool = Pool::new(3);
     let (_, disks, id) = kept(&mut pool);
