@@ -185,7 +185,9 @@ pub async fn run(arguments: SetArguments, session: &mut Session) -> Result<(), F
     let mut vm = set.map_err(|failure| import_first(failure, |path| path.is_file()))?;
     let added = request.spec.iter().flat_map(|spec| &spec.nics).map(|nic| nic.mac.clone());
     warn_of_macs(&vm, &added.chain(request.change_nics.iter().map(|it| it.mac.clone())).collect::<Vec<_>>());
-    if request.spec.as_ref().is_some_and(|spec| spec.pc.is_some()) {
+    if !request.new_disk_bytes.is_empty()
+        || request.spec.as_ref().is_some_and(|spec| spec.pc.is_some() || !spec.disks.is_empty())
+    {
         super::pc::warn_of_notes(&vm);
     }
     if let Some(text) = cloud_init::nic_warning(&request, &vm) {

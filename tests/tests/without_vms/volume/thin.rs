@@ -41,6 +41,21 @@ fn fill(disk: &SpareDisk) -> Result<()> {
 }
 
 #[test]
+fn each_command_that_creates_a_disk_warns_if_it_can_never_fit() -> Result<()> {
+    let _turn = in_turn();
+    let pool = Pool::builder().hosts(1).start()?;
+    for (line, disk) in [
+        ("volume create data --size 60TiB", "data"),
+        ("vm create web --vcpus 1 --memory 64MiB --disk 60TiB", "web-disk0"),
+        ("vm set web --add-disk 60TiB", "web-disk1"),
+    ] {
+        let stderr = pool.poolctl(&Vec::from_iter(line.split(' ')))?.ok()?.stderr;
+        ensure!(stderr.lines().any(|it| it.contains(disk) && it.contains("never hold")), "{line}: {stderr}");
+    }
+    Ok(())
+}
+
+#[test]
 fn discarding_an_empty_tebibyte_takes_no_space() -> Result<()> {
     let _turn = in_turn();
     let pool = Pool::builder().hosts(1).timing(Timing::Fast).start()?;
