@@ -53,7 +53,7 @@ struct Measurements {
 }
 
 /// Number of rounds in which the passes of both pools are timed in turn, because the machine's speed changes within
-/// seconds. The fastest time counts.
+/// seconds. The fastest round counts.
 const ROUNDS: usize = 9;
 const SAMPLING_TIME_MIN: Duration = Duration::from_millis(50);
 
@@ -62,24 +62,20 @@ fn processor_time() -> Duration {
     clock_gettime(ClockId::CLOCK_THREAD_CPUTIME_ID).expect("Linux has this clock").into()
 }
 
-fn shortest<T>(mut look: impl FnMut() -> T) -> (Duration, T) {
-    let mut once = || {
+/// Returns the median time of an operation, and its result. The fastest run would not do: in a VM, the kernel deducts
+/// stolen time from a thread's clock in lumps, so that a short run can appear to take no time.
+fn median_time<T>(mut look: impl FnMut() -> T) -> (Duration, T) {
+    let (mut times, began) = (Vec::new(), processor_time());
+    loop {
         let start = processor_time();
         let seen = look();
-        (processor_time() - start, seen)
-    };
-    let mut best = once();
-    let mut spent = best.0;
-    // Repeat the measurement and keep the fastest run. Short operations get many runs, because other processes evict
-    // the CPU cache in between.
-    while spent < SAMPLING_TIME_MIN {
-        let next = once();
-        spent += next.0;
-        if next.0 < best.0 {
-            best = next;
+        let end = processor_time();
+        times.push(end - start);
+        if end - began >= SAMPLING_TIME_MIN {
+            times.sort_unstable();
+            return (times[times.len() / 2], seen);
         }
     }
-    best
 }
 
 impl Measurements {
@@ -309,13 +305,14 @@ fn play(hosts: usize, vms: usize) -> (Storm, Measurements) {
 
 fn time_passes(storm: &Storm, best: &mut Measurements) {
     let state = &storm.state;
-    let (snapshot, bytes) = shortest(|| form::write(state, NEWEST, "test").expect("it is plain data"));
-    let (restore, again) = shortest(|| form::read::<PoolState>(&bytes, NEWEST).expect("it was just written"));
+    let (snapshot, bytes) = median_time(|| form::write(state, NEWEST, "test").expect("it is plain data"));
+    let (restore, again) =
+        median_time(|| form::read::<PoolState>(&bytes, NEWEST).expect("it was just written"));
     assert!(again == *state, "a snapshot is the state");
     let host = *state.hosts.keys().next().expect("there are hosts");
-    let (look, actions) = shortest(|| reconcile(state, host, storm.now_ms, &[]));
+    let (look, actions) = median_time(|| reconcile(state, host, storm.now_ms, &[]));
     assert!(!actions.is_empty(), "nothing runs there as far as it can see");
-    let (plan, rest) = shortest(|| plan(state, &LeaderView::at(storm.now_ms)));
+    let (plan, rest) = median_time(|| plan(state, &LeaderView::at(storm.now_ms)));
     assert_eq!(rest, [], "nothing is left to do");
     best.snapshot_bytes = bytes.len();
     (best.snapshot, best.restore) = (best.snapshot.min(snapshot), best.restore.min(restore));
