@@ -1,4 +1,4 @@
-//! What a VM's backup records of the pool around the VM. This is a stored format, written from level 8 on.
+//! The rule sets, private networks, groups and CPU profile in a VM's backup. This format is written from level 8 on.
 
 use pool_state::{
     PoolState,

@@ -1,4 +1,4 @@
-//! What backups, `apply`, limited roles and the support bundle do with each kind of object and each field that users set.
+//! The handling of each object kind and user-set field by backups, `apply`, limited roles and the support bundle.
 //!
 //! A new field of these records does not compile until it is listed here. `docs/internals/kinds.md` is made from the list.
 
