@@ -154,7 +154,7 @@ impl Tail<'_> {
         &self,
         machine: &mut Machine,
         console: &mut Console,
-        last: &mut HashMap<u64, (u64, u64, bool, u64)>,
+        last: &mut HashMap<u64, (u64, u64, bool, u64, u64)>,
         was_fenced: &mut Option<bool>,
     ) -> anyhow::Result<()> {
         let piece = machine.console(console.next_offset)?;
@@ -178,7 +178,7 @@ impl Tail<'_> {
         }
         for volume in status.volumes {
             let active = matches!(volume.state.as_str(), "active" | "stalled");
-            let now = (volume.epoch, volume.isr_version, active, volume.acknowledged_seq);
+            let now = (volume.epoch, volume.isr_version, active, volume.acknowledged_seq, volume.durable_seq);
             if last.insert(volume.volume_id, now) == Some(now) {
                 continue;
             }
@@ -190,6 +190,7 @@ impl Tail<'_> {
                 active,
                 issued: volume.issued_seq,
                 acknowledged: volume.acknowledged_seq,
+                durable: volume.durable_seq,
             });
         }
         Ok(())

@@ -55,6 +55,9 @@ pub enum Seen {
         active: bool,
         issued: u64,
         acknowledged: u64,
+        /// The last write that every in-sync replica has flushed; 0 in older timelines.
+        #[serde(default)]
+        durable: u64,
     },
     /// A guest printed `line` at `offset` in the console output of VM instance `copy`.
     Guest { copy: CopyId, offset: u64, line: GuestLine },

@@ -305,6 +305,7 @@ mod tests {
                         active: true,
                         issued: 9,
                         acknowledged,
+                        durable: 0,
                     },
                 )
             };

@@ -3,14 +3,17 @@
 //! This is checked from outside in four ways:
 //! - A volume's epoch never decreases from one revision of the pool's state to a later one.
 //! - A new owner's epoch starts at the sequence where the old owner's ends. So no owner of a lower epoch ever
-//!   acknowledges more writes than the new owner had issued when it was first seen active.
+//!   acknowledges more writes than the new owner had issued when it was first seen active. After a power cut,
+//!   this holds only for flushed writes, as on a physical disk.
 //! - A host that was down keeps its promise: at least the epoch at which it was in sync with an active owner.
 //! - A guest that continues on another host never reports a counter below one that an earlier instance saw
 //!   acknowledged.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
 
 use super::{Violation, streams};
+use crate::fault::Fault;
 use crate::observation::{GuestLine, Observation, Seen};
 
 /// Checks epoch fencing: reports all evidence of a write at an epoch below one that a replica has promised.
@@ -50,41 +53,74 @@ fn check_volume_epochs(observations: &[Observation]) -> Vec<Violation> {
 }
 
 /// The writes that a volume's owner was seen to issue and acknowledge during one epoch.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, Default)]
 struct Ownership {
-    /// Highest write sequence number that the volume's owner had issued when it was first seen active.
-    first_issued: Option<u64>,
+    start: Option<Start>,
     /// Highest write sequence number that the owner ever acknowledged; `at_ms` is when that was observed.
     acknowledged: u64,
     at_ms: u64,
+    /// Highest write sequence number that the owner ever reported as flushed.
+    durable: u64,
+}
+
+/// The first observation of an active owner.
+#[derive(Debug, Clone, Copy)]
+struct Start {
+    /// Highest write sequence number that the owner had issued.
+    issued: u64,
+    at_ms: u64,
+}
+
+/// Returns the times at which a host was without power.
+fn power_cuts(observations: &[Observation]) -> Vec<RangeInclusive<u64>> {
+    let mut cuts = BTreeMap::new();
+    for Observation { at_ms, seen } in observations {
+        match seen {
+            Seen::FaultBegins {
+                number, fault: Fault::CutPower { .. } | Fault::CutAllPower { .. }, ..
+            } => {
+                cuts.insert(number, *at_ms..=u64::MAX);
+            }
+            Seen::FaultEnds { number } => {
+                cuts.entry(number).and_modify(|cut| *cut = *cut.start()..=*at_ms);
+            }
+            _ => {}
+        }
+    }
+    cuts.into_values().collect()
 }
 
 fn check_owners(observations: &[Observation]) -> Vec<Violation> {
     // After a handover, the VM's epoch tells the owners of one volume epoch apart.
     let mut volumes: BTreeMap<u64, BTreeMap<(u64, u64), Ownership>> = BTreeMap::new();
-    for observation in observations {
-        let Seen::Owner { copy, volume, epoch, active, issued, acknowledged, .. } = &observation.seen else {
+    for Observation { at_ms, seen } in observations {
+        let Seen::Owner { copy, volume, epoch, active: true, issued, acknowledged, durable, .. } = seen
+        else {
             continue;
         };
-        let fresh = Ownership { first_issued: None, acknowledged: 0, at_ms: observation.at_ms };
-        let ownership = volumes.entry(*volume).or_default().entry((*epoch, copy.epoch)).or_insert(fresh);
-        if *active {
-            ownership.first_issued.get_or_insert(*issued);
-            if *acknowledged > ownership.acknowledged {
-                (ownership.acknowledged, ownership.at_ms) = (*acknowledged, observation.at_ms);
-            }
+        let ownership = volumes.entry(*volume).or_default().entry((*epoch, copy.epoch)).or_default();
+        ownership.start.get_or_insert(Start { issued: *issued, at_ms: *at_ms });
+        ownership.durable = ownership.durable.max(*durable);
+        if *acknowledged > ownership.acknowledged {
+            (ownership.acknowledged, ownership.at_ms) = (*acknowledged, *at_ms);
         }
     }
+    let cuts = power_cuts(observations);
     let mut violations = Vec::new();
     for (volume, epochs) in volumes {
         for (&(epoch, instance), old) in &epochs {
-            let later = epochs
-                .range((epoch, instance + 1)..)
-                .find_map(|((later, _), new)| Some((later, new.first_issued?)));
-            if let Some((later, issued)) = later.filter(|&(_, issued)| old.acknowledged > issued) {
+            let mut later = epochs.range((epoch, instance + 1)..);
+            let Some((later, start)) = later.find_map(|((later, _), new)| Some((later, new.start?))) else {
+                continue;
+            };
+            // One cut can suffice, since the other replicas may be unreachable or out of sync at that time.
+            let lost_power = cuts.iter().any(|cut| *cut.start() <= start.at_ms && old.at_ms <= *cut.end());
+            let (kept, how) =
+                if lost_power { (old.durable, "flushed") } else { (old.acknowledged, "acknowledged") };
+            if kept > start.issued {
                 let text = format!(
-                    "vol-{volume}: epoch {epoch} has writes up to {} acknowledged, but epoch {later} began at or before {issued}",
-                    old.acknowledged
+                    "vol-{volume}: epoch {epoch} has writes up to {kept} {how}, but epoch {later} began at or before {}",
+                    start.issued
                 );
                 violations.push(Violation::new("I2", old.at_ms, text));
             }
@@ -169,7 +205,9 @@ mod tests {
 
     fn owner(at_ms: u64, epoch: u64, active: bool, issued: u64, acknowledged: u64) -> Observation {
         let (copy, isr_version) = (copy(epoch, "h1"), 9);
-        at(at_ms, Seen::Owner { copy, volume: 5, epoch, isr_version, active, issued, acknowledged })
+        // The probe guest flushes every eighth write.
+        let durable = acknowledged / 8 * 8;
+        at(at_ms, Seen::Owner { copy, volume: 5, epoch, isr_version, active, issued, acknowledged, durable })
     }
 
     #[test]
@@ -191,6 +229,21 @@ mod tests {
         assert_eq!(check(&good), []);
         let bad = [owner(1, 1, true, 90, 80), owner(2, 2, true, 85, 85), owner(3, 1, true, 95, 86)];
         assert_eq!(check(&bad).len(), 1);
+    }
+
+    #[test]
+    fn only_a_power_cut_between_two_owners_may_lose_writes_and_only_unflushed_ones() {
+        let violations = |fault, from_ms, issued| {
+            let begins = at(from_ms, Seen::FaultBegins { number: 0, fault, struck: String::new() });
+            let ends = at(from_ms + 15, Seen::FaultEnds { number: 0 });
+            check(&[begins, ends, owner(50, 1, true, 54, 53), owner(80, 2, true, issued, issued)]).len()
+        };
+        let cut = Fault::CutAllPower { order: 0, away_ms: 15 };
+        // The last acknowledgement may be observed after the cut was announced.
+        assert_eq!([40, 60].map(|from_ms| violations(cut, from_ms, 48)), [0, 0]);
+        assert_eq!(violations(cut, 60, 47), 1);
+        assert_eq!([10, 90].map(|from_ms| violations(cut, from_ms, 52)), [1, 1]);
+        assert_eq!(violations(Fault::ColdBoot { order: 0, away_ms: 15 }, 60, 52), 1);
     }
 
     #[test]

@@ -145,7 +145,19 @@ mod tests {
         let owner = |epoch| {
             let (copy, isr_version) = (copy(epoch, "h2"), 1);
             let (issued, acknowledged) = (0, 0);
-            at(4, Seen::Owner { copy, volume: 5, epoch, isr_version, active: true, issued, acknowledged })
+            at(
+                4,
+                Seen::Owner {
+                    copy,
+                    volume: 5,
+                    epoch,
+                    isr_version,
+                    active: true,
+                    issued,
+                    acknowledged,
+                    durable: 0,
+                },
+            )
         };
         assert_eq!(check(&[owner(2), refused(&a), counts(&a)]), []);
         assert_eq!(check(&[owner(1), refused(&a), counts(&a)]).len(), 2, "nobody has overtaken it");
