@@ -1,8 +1,8 @@
 //! Reasons why an image is refused.
 
 use crate::limits::{
-    BYTES_MAX, DEPTH_MAX, DOCUMENT_BYTES_MAX, FILES_MAX, FOLDER_FILES_MAX, HEADER_BYTES_MAX, INDEX_DEPTH_MAX,
-    LAYERS_MAX, PATH_BYTES_MAX,
+    ACL_BYTES_MAX, BYTES_MAX, DEPTH_MAX, DOCUMENT_BYTES_MAX, FILES_MAX, FOLDER_FILES_MAX, HEADER_BYTES_MAX,
+    INDEX_DEPTH_MAX, LAYERS_MAX, PATH_BYTES_MAX,
 };
 use std::io;
 use types::ByteCount;
@@ -41,6 +41,13 @@ pub enum ImageError {
         "the archive has neither /sbin/init nor /bin/sh; import the output of `docker save` with `poolctl container import`"
     )]
     NotASystem,
+    #[error(
+        "the ACL entry `{entry:.100}` is invalid, or names an account that the archive lacks; create the archive with \
+         `tar --xattrs --xattrs-include='*'`"
+    )]
+    Acl { entry: String },
+    #[error("its text ACLs exceed {}; create the archive with `tar --xattrs --xattrs-include='*'`", ByteCount(ACL_BYTES_MAX as u64))]
+    TooManyAcls,
     #[error("it is not a tar archive, or is damaged: invalid {what} before byte {offset}")]
     Tar { what: &'static str, offset: u64 },
     #[error(

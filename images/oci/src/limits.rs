@@ -20,3 +20,6 @@ pub const PATH_BYTES_MAX: usize = 4000;
 pub const DEPTH_MAX: usize = 128;
 /// Symbolic links in one path, as in Linux.
 pub const LINKS_MAX: usize = 40;
+
+/// Maximum size of an image's text ACLs with their paths, which are held in memory. It suffices for a million typical ones.
+pub const ACL_BYTES_MAX: usize = 256 << 20;

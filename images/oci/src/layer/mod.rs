@@ -1,5 +1,6 @@
 //! Applies layers to a folder, as the OCI image specification's "Image Layer Filesystem Changeset" describes.
 
+mod acl;
 mod attributes;
 mod paths;
 mod reader;

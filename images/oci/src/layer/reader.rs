@@ -3,6 +3,7 @@
 //! The crate `tar` only decodes the header blocks. Its own reader has no limit on extended headers, knows no sparse
 //! files of the pax format, and fails on a newline in a pax record, which binary file capabilities can contain.
 
+use super::acl::{self, TextAcl};
 use crate::error::{ImageError, Result};
 use crate::limits::HEADER_BYTES_MAX;
 use std::collections::BTreeMap;
@@ -37,6 +38,7 @@ pub struct Entry {
     pub gid: u64,
     pub modified_s: i64,
     pub xattrs: Vec<(String, Vec<u8>)>,
+    pub acls: Vec<TextAcl>,
     /// The file's size, including its holes.
     pub bytes: u64,
     /// The ascending ranges of the file whose content follows in the stream.
@@ -116,6 +118,7 @@ impl Extensions {
             gid: self.number("gid", &fields.gid, header.gid())?,
             modified_s: seconds.unwrap_or_else(|| header.mtime().unwrap_or(0).cast_signed()),
             xattrs: self.records.iter().filter_map(xattr).collect(),
+            acls: self.text_acls(),
             // Other kinds have no content, whatever their size says.
             bytes: if kind == Kind::File {
                 self.number("size", &fields.size, header.entry_size())?
@@ -124,6 +127,16 @@ impl Extensions {
             },
             extents: Vec::new(),
         })
+    }
+
+    /// Returns the ACLs that are not among the extended attributes.
+    fn text_acls(&self) -> Vec<TextAcl> {
+        let acl = |(record, attribute): (&str, &'static str)| {
+            let text = String::from_utf8_lossy(self.records.get(record)?).into_owned();
+            (!self.records.contains_key(&format!("{XATTR_PREFIX}{attribute}")))
+                .then_some(TextAcl { attribute, text })
+        };
+        acl::RECORDS.into_iter().filter_map(acl).collect()
     }
 
     /// Returns the extents, if they ascend within a file of `bytes` and add up to the `stored` bytes.

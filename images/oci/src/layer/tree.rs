@@ -1,10 +1,11 @@
 //! The folder that receives an image's layers. No path that is changed has a symbolic link before its last component.
 
+use super::acl::{self, TextAcl};
 use super::attributes::{self, set_modified};
 use super::paths::{check_length, leaves_root, no_target, relative, resolve};
 use super::reader::{Entry, Kind, Reader};
 use crate::error::{ImageError, Result};
-use crate::limits::{BYTES_MAX, FILES_MAX, FOLDER_FILES_MAX};
+use crate::limits::{ACL_BYTES_MAX, BYTES_MAX, FILES_MAX, FOLDER_FILES_MAX};
 use crate::space::{BLOCK_BYTES, Space};
 use rustix::fs::{CWD, FileType, Mode, mknodat};
 use std::collections::{HashMap, HashSet};
@@ -39,6 +40,9 @@ pub struct Tree {
     opaque: HashSet<PathKey>,
     /// Skipped device nodes. Hard links to them are skipped too.
     devices: HashSet<PathKey>,
+    /// The text ACLs of the current layer, and the memory that those of all layers have taken.
+    acls: HashMap<PathBuf, Vec<TextAcl>>,
+    acl_bytes: usize,
 }
 
 impl Tree {
@@ -55,6 +59,8 @@ impl Tree {
             upper: HashSet::new(),
             opaque: HashSet::new(),
             devices: HashSet::new(),
+            acls: HashMap::new(),
+            acl_bytes: 0,
         })
     }
 
@@ -73,7 +79,18 @@ impl Tree {
         if self.kind == ContainerKind::System && !reader.is_terminated() {
             return Err(ImageError::Truncated);
         }
-        Ok(())
+        if self.acls.is_empty() { Ok(()) } else { acl::apply(&self.root, self.acls.drain()) }
+    }
+
+    /// Keeps an entry's text ACLs until the end of its layer.
+    fn defer_acls(&mut self, path: &Path, entry: &Entry) -> Result<()> {
+        if entry.acls.is_empty() || !matches!(entry.kind, Kind::File | Kind::Folder) {
+            self.acls.remove(path);
+            return Ok(());
+        }
+        self.acl_bytes += path.as_os_str().len() + entry.acls.iter().map(|acl| acl.text.len()).sum::<usize>();
+        self.acls.insert(path.to_owned(), entry.acls.clone());
+        if self.acl_bytes > ACL_BYTES_MAX { Err(ImageError::TooManyAcls) } else { Ok(()) }
     }
 
     fn key(&self, path: &Path) -> PathKey {
@@ -108,6 +125,7 @@ impl Tree {
         check_length(&path)?;
         self.create_folders(&folder)?;
         self.keeping_time(&folder, |tree| tree.replace(&folder, &path, entry, content))?;
+        self.defer_acls(&path, entry)?;
         for ancestor in path.ancestors() {
             if !self.upper.insert(self.key(ancestor)) {
                 break;

@@ -79,6 +79,29 @@ fn a_folder_has_only_the_attributes_of_its_last_layer() {
     assert_eq!([len("user.a"), len("user.b")], [None, Some(1)]);
 }
 
+#[test]
+fn text_acls_are_kept_with_the_accounts_of_the_archive() {
+    let with = |group: &str| {
+        let record = format!(" SCHILY.acl.access=user::rw-\ngroup::---,{group}\nmask::r--\nother::---\n\n");
+        let header = member(EntryType::XHeader, "x", format!("{}{record}", record.len() + 2).as_bytes());
+        [header, layer("journal=1 etc/group=adm:x:77:")].concat()
+    };
+    for (group, id) in [("group:adm:r--", 77_u32), ("group:adm:r--:4", 4), ("group:9:r--", 9)] {
+        let folder = folder();
+        apply(&folder.path().join("root"), [with(group)]).unwrap();
+        let mut value = [0_u8; 44];
+        rustix::fs::getxattr(folder.path().join("root/journal"), "system.posix_acl_access", &mut value)
+            .unwrap();
+        // The owning group gets nothing, although the mode's group bits allow reading.
+        assert_eq!(
+            value[12..28],
+            [[4, 0, 0, 0], [0xff; 4], [8, 0, 4, 0], id.to_le_bytes()].concat(),
+            "{group}"
+        );
+    }
+    assert_refused(apply(&folder().path().join("root"), [with("group:staff:r--")]), "group:staff");
+}
+
 /// Returns archives of GNU tar with a sparse file and long names, one in each format.
 pub fn gnu_archives(folder: &Path) -> [Vec<u8>; 4] {
     let files = "mkdir in; cd in; long=$(printf %0200d 0); echo text > $long; ln -s $long link
