@@ -1,5 +1,5 @@
 //! The script that cloud-init runs in the guest at every boot. It does what cloud-init has no setting for: it removes SSH keys, keeps a
-//! clone's passwords, and enables DHCP on NICs that the seed does not list.
+//! clone's passwords and keys, and enables DHCP on NICs that the seed does not list.
 
 use crate::Seed;
 
@@ -34,7 +34,9 @@ pub(crate) fn every_boot(seed: &Seed) -> String {
     let resets: String = seed.key_resets.iter().map(reset).collect();
     // The script of other guests stays as it was, since a running guest may still read its seed disk.
     let passwords = match seed.keeps_passwords {
-        true => format!("{}keep_passwords {}\n", include_str!("passwords.sh"), quoted(&seed.instance_id)),
+        true => {
+            format!("{}keep_keys\nkeep_passwords {}\n", include_str!("clone.sh"), quoted(&seed.instance_id))
+        }
         false => String::new(),
     };
     format!("{}\n{resets}{passwords}{network}\nexit 0\n", include_str!("hook.sh"))

@@ -71,7 +71,7 @@ pub struct Seed {
     /// Guest users whose `authorized_keys` file may still hold SSH keys that have been removed from the VM's
     /// configuration.
     pub key_resets: Vec<KeyReset>,
-    /// Whether the users keep the passwords that are on the disk, although cloud-init sets up a new instance.
+    /// Whether the users keep the passwords and SSH keys that are on the disk, although cloud-init sets up a new instance.
     pub keeps_passwords: bool,
 }
 

@@ -125,12 +125,14 @@ fn the_default_user_logs_in_with_a_password_beside_keys_and_other_users() {
 }
 
 #[test]
-fn a_clone_keeps_the_password_that_was_changed_in_its_original() {
+fn a_clone_keeps_the_password_and_the_keys_that_were_changed_in_its_original() {
     let clone =
         Seed { instance_id: "clone".to_owned(), password_hash: None, keeps_passwords: true, ..seed() };
-    let change = "echo alice:newer | chpasswd; echo alice newer > /root/login";
-    let [_, clone] = Guest::boot([("", &seed()), (change, &clone)]);
-    assert_eq!((clone.get("instance"), clone.get("login")), ("clone", "accepted\nrefused"));
+    let change = "echo alice:newer | chpasswd; echo alice newer > /root/login; echo '# none' > ~alice/.ssh/authorized_keys";
+    let [_, booted] = Guest::boot([("", &seed()), (change, &clone)]);
+    assert_eq!((booted.get("instance"), booted.get("login")), ("clone", "accepted\nrefused"));
+    assert_eq!([booted.get("keys before sshd"), booted.get("keys of alice")], ["# none"; 2]);
+    assert_eq!(Guest::set_up(&clone).get("keys of alice"), KEY, "the original had never been set up");
 }
 
 #[test]

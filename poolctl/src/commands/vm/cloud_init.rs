@@ -70,15 +70,6 @@ pub fn clone_warnings(origin: &v1::Vm, clone: &str, change: &v1::VmSeedChange) -
              `poolctl vm set {clone} --network-config FILE|dhcp` before you start it"
         ));
     }
-    // Warn that the clone is seeded with the origin's initial SSH keys: the pool can't see whether any were since
-    // removed inside the guest.
-    let may_be_stale = origin.seed == "read" && !seed.ssh_keys.is_empty() && seed.keys_replaced_revision == 0;
-    if may_be_stale && change.ssh_keys.is_empty() {
-        warnings.push(format!(
-            "note: {clone} accepts the SSH keys that {name} was created with, even if they were removed in the guest; \
-             `poolctl vm set {clone} --ssh-key FILE` replaces them"
-        ));
-    }
     warnings
 }
 
@@ -138,7 +129,7 @@ mod tests {
         let seed =
             v1::VmSeed { ssh_keys: vec!["k".into()], network_config_bytes: 9, ..v1::VmSeed::default() };
         let origin = vm(Some(seed), "read");
-        assert!(warn(&origin).contains("twin --network-config") && warn(&origin).contains("twin --ssh-key"));
+        assert!(warn(&origin).contains("twin --network-config") && !warn(&origin).contains("--ssh-key"));
         let change = v1::VmSeedChange {
             ssh_keys: vec!["l".into()],
             network_config: Some(Vec::new()),

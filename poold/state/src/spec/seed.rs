@@ -35,7 +35,7 @@ pub struct GuestSeed {
     /// The password that the login user gets at the first boot.
     #[serde(default, skip_serializing_if = "is_default")]
     pub password_hash: Option<PasswordHash>,
-    /// Whether the guest is a clone, whose users keep the passwords that are on its disk.
+    /// Whether the guest is a clone, whose users keep the passwords and SSH keys that are on its disk.
     #[serde(default, skip_serializing_if = "is_default")]
     pub keeps_passwords: bool,
 }
