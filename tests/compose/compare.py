@@ -110,6 +110,9 @@ def networks(project, key, vm, objects):
     yield "ports", ports, {port for nic in nics.values() for port in forwards(nic)}
 
 
+NAME_FILES = ("/etc/hosts", "/etc/hostname", "/etc/resolv.conf")
+
+
 def storage(project, service, container):
     mounts, files, actual = {}, {}, {it["path"]: it for it in container["mounts"]}
     for mount in service.get("volumes", []):
@@ -118,6 +121,9 @@ def storage(project, service, container):
             continue
         paths = [pathlib.Path(source), *pathlib.Path(source).rglob("*")] if mount["type"] == "bind" else []
         paths = [it for it in paths if it.is_file() and it.name not in (".gitkeep", ".keep", ".gitignore")]
+        if paths and not mount.get("read_only") and str(target) not in NAME_FILES:
+            mounts[str(target) if pathlib.Path(source).is_dir() else "/.poold-files"] = False
+            continue
         files |= {str(target / it.relative_to(source)): it.read_bytes().decode() for it in paths}
         if not paths:
             mounts[str(target)] = mount.get("read_only", False)

@@ -16,6 +16,10 @@ pub const ENTRIES_MAX: usize = 100_000;
 /// Maximum size of a request or a comparison, in bytes.
 pub const MESSAGE_BYTES_MAX: u64 = 64 << 20;
 
+/// The mount point of a volume that holds single files of the client, each under its path in the container. The agent mounts
+/// them on those paths.
+pub const SINGLE_FILES_PATH: &str = "/.poold-files";
+
 /// The entries of a folder by their relative paths, so that a directory precedes its content. The folder itself is `""`.
 pub type Listing = BTreeMap<String, Entry>;
 

@@ -12,9 +12,11 @@ mod writer;
 
 pub use gate::{Gate, prepare};
 
+use crate::sys::Tree;
 use crate::volume;
 use anyhow::{Context as _, Result, ensure};
-use guest_protocol::folder::{FolderRequest, Listing, MESSAGE_BYTES_MAX};
+use guest_protocol::Settings;
+use guest_protocol::folder::{FolderRequest, Listing, MESSAGE_BYTES_MAX, SINGLE_FILES_PATH};
 use nix::mount::{MntFlags, umount2};
 use nix::sched::{CloneFlags, unshare};
 use std::fs::{self, File};
@@ -31,10 +33,8 @@ const UNFILLED: &str = ".poold-folder-unfilled";
 pub fn serve(index: usize) -> Result<()> {
     // Unlike the agent, this process may be killed if a listing does not fit into memory.
     let _ = fs::write("/proc/self/oom_score_adj", "0");
-    // The container's part of the volume is mounted over the whole. A private namespace can uncover that.
-    let top = PathBuf::from(format!("volumes/{index}"));
     unshare(CloneFlags::CLONE_NEWNS)?;
-    umount2(&top, MntFlags::MNT_DETACH).context("can't reach the volume")?;
+    let top = uncover(index)?;
     let data = volume::data_of(&top);
 
     let mut input = BufReader::with_capacity(writer::BUFFER_BYTES, io::stdin());
@@ -61,6 +61,26 @@ pub fn serve(index: usize) -> Result<()> {
         gate::open(index)?;
     }
     Ok(io::stdout().write_all(&serde_json::to_vec(&comparison)?).and_then(|()| io::stdout().flush())?)
+}
+
+/// Returns the top of the volume of the mount `index`. The container's part is mounted over it, so the caller must be in a
+/// private mount namespace.
+fn uncover(index: usize) -> Result<PathBuf> {
+    let top = PathBuf::from(format!("volumes/{index}"));
+    umount2(&top, MntFlags::MNT_DETACH).context("can't reach the volume")?;
+    Ok(top)
+}
+
+/// Returns the client's single files with their paths in the container. The caller must be in a private mount namespace.
+pub fn single_files(settings: &Settings) -> Result<Vec<(String, Tree)>> {
+    let Some(index) = settings.mounts.iter().position(|mount| mount.path == SINGLE_FILES_PATH) else {
+        return Ok(Vec::new());
+    };
+    let top = uncover(index)?;
+    let data = volume::data_of(&top);
+    // The volume also keeps the files that the client no longer mounts, but the record does not list them.
+    let names = read_record(&top)?.into_keys().filter(|name| data.join(name).is_file());
+    names.map(|name| Ok((format!("/{name}"), Tree::of(&data.join(name).to_string_lossy())?))).collect()
 }
 
 fn read_request(input: &mut BufReader<io::Stdin>) -> Result<FolderRequest> {

@@ -60,7 +60,8 @@ pub fn set_up(settings: &Settings, names: Option<&Names>, mut report: &File) -> 
     }
     let volume = |(index, mount)| Ok((mount, Tree::of(&format!("volumes/{index}"))?));
     let mut volumes = settings.mounts.iter().enumerate().map(volume).collect::<Result<Vec<_>>>()?;
-    let files = stage_files(settings)?;
+    let mut files = stage_files(settings)?;
+    files.extend(crate::folder::single_files(settings)?);
     let modules = format!("/lib/modules/{}", sys::text("/proc/sys/kernel/osrelease"));
     let module_tree = Tree::of(&format!("tools{modules}"));
     change_root()?;
@@ -143,19 +144,19 @@ fn mount_for_init() -> Result<()> {
 }
 
 /// Writes the user's files to memory, so that the image's own files return when the setting is removed.
-fn stage_files(settings: &Settings) -> Result<Vec<Tree>> {
+fn stage_files(settings: &Settings) -> Result<Vec<(String, Tree)>> {
     sys::mount_virtual("tmpfs", "files", "")?;
     let stage = |(index, file): (usize, &guest_protocol::File)| {
         let path = format!("files/{index}");
         fs::write(&path, &file.content.0)?;
         fs::set_permissions(&path, Permissions::from_mode(file.mode))?;
-        Tree::of(&path)
+        Ok((file.path.clone(), Tree::of(&path)?))
     };
     settings.files.iter().enumerate().map(stage).collect()
 }
 
 /// Mounts the secrets, which every user can read as in Docker, and the files, which belong to the container's user.
-fn attach_files(settings: &Settings, files: Vec<Tree>) -> Result<()> {
+fn attach_files(settings: &Settings, files: Vec<(String, Tree)>) -> Result<()> {
     if !settings.secrets.is_empty() {
         sys::mount_virtual("tmpfs", SECRETS, "mode=755")?;
     }
@@ -164,9 +165,11 @@ fn attach_files(settings: &Settings, files: Vec<Tree>) -> Result<()> {
         file.and_then(|mut file| file.write_all(&content.0))
             .with_context(|| format!("can't write secret {name}"))?;
     }
-    for (file, tree) in settings.files.iter().zip(files) {
-        tree.attach(&file.path).with_context(|| format!("can't create the file {}", file.path))?;
+    let mut paths = Vec::new();
+    for (path, tree) in files {
+        tree.attach(&path).with_context(|| format!("can't create the file {path}"))?;
+        paths.push(path);
     }
     let user = User::find(settings.process.user.as_deref().unwrap_or_default())?;
-    Ok(settings.files.iter().try_for_each(|file| chown(&file.path, Some(user.uid), Some(user.gid)))?)
+    Ok(paths.iter().try_for_each(|path| chown(path, Some(user.uid), Some(user.gid)))?)
 }

@@ -35,6 +35,8 @@ pub struct Current {
     pub vms: BTreeMap<String, v1::Vm>,
     pub volumes: BTreeMap<String, v1::Volume>,
     pub templates: Vec<v1::Template>,
+    /// Read only for Compose files. A secret that the run is going to change has the latest possible time.
+    pub secrets: BTreeMap<String, v1::Secret>,
     /// The sets that own each object, by its kind and name.
     owners: BTreeMap<String, Vec<String>>,
     /// The names of all objects, by the word for their kind. Kinds that the caller may not list are absent.
@@ -111,6 +113,14 @@ impl Current {
                 None => if_permitted(listed).map(drop)?,
             }
         }
+        if manifests
+            .iter()
+            .any(|manifest| manifest.service.is_some() && manifest.settings.has("container.secrets"))
+        {
+            let listed = call!(client, SecretServiceClient, list, v1::ListSecretsRequest::default()).await?;
+            current.secrets =
+                listed.secrets.into_iter().map(|secret| (secret.name.clone(), secret)).collect();
+        }
         for secret in manifests.iter().filter(|manifest| manifest.kind == Kind::Secret) {
             current.compare_secret(client, secret).await.map_err(|failure| secret.locate(failure, &[]))?;
         }
@@ -144,7 +154,10 @@ impl Current {
         let content = match if_permitted(call!(client, SecretServiceClient, compare, request).await)? {
             Some(answer) if !answer.exists => return Ok(()),
             Some(answer) if answer.equal => secret.settings.text("content"),
-            Some(_) => "(different)",
+            Some(_) => {
+                self.secrets.entry(secret.name.clone()).and_modify(|stored| stored.changed_ms = u64::MAX);
+                "(different)"
+            }
             None => "(unknown)",
         };
         self.objects

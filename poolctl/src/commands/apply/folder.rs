@@ -1,8 +1,9 @@
-//! A local folder that a container mounts writable, and whose files are therefore copied into a volume.
+//! A local folder, or the single files, that a container mounts writable, and that are therefore copied into a volume.
 
 use crate::{cells::printable, commands::container::copy::exact_content, failure::Failure, output::warning};
 use guest_protocol::folder::{ENTRIES_MAX, Entry, EntryContent, FolderRequest, Listing};
 use std::{
+    collections::BTreeMap,
     fs,
     io::{self, Write},
     path::{Path, PathBuf},
@@ -20,13 +21,21 @@ pub struct Folder {
     pub volume: String,
     /// Identifies the versions of all entries.
     pub digest: String,
-    root: PathBuf,
+    origin: Origin,
     listing: Listing,
+}
+
+/// The place of the entries on this machine.
+#[derive(Debug)]
+enum Origin {
+    Folder(PathBuf),
+    /// Single files, by the names of their entries.
+    Files(BTreeMap<String, PathBuf>),
 }
 
 /// The entries of a local folder.
 pub struct Scan {
-    root: PathBuf,
+    origin: Origin,
     listing: Listing,
 }
 
@@ -59,11 +68,28 @@ impl Scan {
         }
         // Databases refuse to initialise a directory that has any file.
         let is_empty = listing.keys().all(|name| name.is_empty() || PLACEHOLDERS.contains(&name.as_str()));
-        Ok((!is_empty).then_some(Self { root, listing }))
+        Ok((!is_empty).then_some(Self { origin: Origin::Folder(root), listing }))
+    }
+
+    /// Reads single files, which are given by their absolute paths in the container. Fails with the cause.
+    pub fn of_files(mounted: BTreeMap<String, PathBuf>) -> Result<Self, String> {
+        let directory =
+            Entry { content: EntryContent::Directory, mode: 0o755, uid: 0, gid: 0, modified_s: 0 };
+        let (mut listing, mut files) = (Listing::new(), BTreeMap::new());
+        for (target, path) in mounted {
+            let unreadable = |error: io::Error| format!("{} can't be read: {error}", shown(&path));
+            let (name, real) = (target.trim_start_matches('/'), path.canonicalize().map_err(unreadable)?);
+            for parent in Path::new(name).ancestors().skip(1) {
+                listing.insert(parent.to_string_lossy().into_owned(), directory.clone());
+            }
+            listing.insert(name.to_owned(), Entry::read(&real).map_err(unreadable)?);
+            files.insert(name.to_owned(), real);
+        }
+        Ok(Self { origin: Origin::Files(files), listing })
     }
 
     pub fn into_folder(self, source: &str, target: &str, volume: &str) -> Folder {
-        let Self { root, listing } = self;
+        let Self { origin, listing } = self;
         let mut hasher = blake3::Hasher::new();
         for (name, entry) in &listing {
             serde_json::to_writer(&mut hasher, &(name, entry.version())).expect("a hasher accepts all bytes");
@@ -74,7 +100,7 @@ impl Scan {
             target: target.to_owned(),
             volume: volume.to_owned(),
             digest,
-            root,
+            origin,
             listing,
         }
     }
@@ -85,6 +111,14 @@ fn shown(path: &Path) -> String {
 }
 
 impl Folder {
+    /// Returns the local path of an entry that is a file.
+    pub fn path_of(&self, name: &str) -> PathBuf {
+        match &self.origin {
+            Origin::Folder(root) => root.join(name),
+            Origin::Files(files) => files.get(name).cloned().unwrap_or_default(),
+        }
+    }
+
     /// Returns the space that the files take in a file system.
     pub fn stored_bytes(&self) -> u64 {
         const BLOCK_BYTES: u64 = 4096;
@@ -106,7 +140,7 @@ impl Folder {
             request.copies.iter().flatten().filter_map(|name| self.listing.get_key_value(name))
         {
             if let EntryContent::File { bytes, .. } = entry.content {
-                let path = self.root.join(name);
+                let path = self.path_of(name);
                 let copied =
                     exact_content(&path, bytes).and_then(|mut content| io::copy(&mut content, writer));
                 copied.map_err(|error| Failure::local(shown(&path), error))?;

@@ -93,6 +93,8 @@ pub const MOUNTS: &str = "container.mounts";
 pub const FILES: &str = "container.files";
 /// The field of a step that lists the local folders whose volumes are outdated.
 pub const FOLDERS: &str = "folders";
+/// The field of a step that lists the secrets whose content is newer than the container's boot.
+pub const SECRETS: &str = "secrets";
 /// The field of a mount with the digest of a local folder.
 pub const FOLDER_DIGEST: &str = "folder_digest";
 /// The content of a container's files by path. The plan adds this key, and never prints it.

@@ -119,3 +119,37 @@ fn a_container_that_was_never_filled_says_so_and_the_next_run_fills_it() -> Resu
     assert_eq!(project.shell("cat seen")?, "hello");
     Ok(())
 }
+
+#[test]
+#[ignore = "boots a container four times: `cargo xtask test --long`"]
+fn a_container_keeps_its_writes_to_a_mounted_file_and_follows_its_secret_and_its_removed_keys() -> Result<()>
+{
+    let _turn = in_turn();
+    let project = Project::start("cat /run/secrets/word >>/var/lib/app.db; exec sleep 1d")?;
+    let (compose, database) = (project.path("../compose.yaml"), project.path("../app.db"));
+    let plain = fs::read_to_string(&compose)?
+        .replace("volumes: [", "secrets: [word], volumes: ['./app.db:/var/lib/app.db', ")
+        + "\nsecrets: {word: {file: word}}";
+    fs::write(&compose, plain.replace("secrets: [", "labels: [tier=db], hostname: forge, secrets: ["))?;
+    fs::write(&database, "start ")?;
+    fs::write(project.path("../word"), "one ")?;
+    project.apply()?.ok()?;
+    assert_eq!(project.apply()?.ok()?.stdout, "2 unchanged\n");
+
+    fs::write(&compose, plain)?;
+    fs::write(project.path("../word"), "two ")?;
+    project.apply()?.ok()?;
+    assert_eq!(project.shell("cat /var/lib/app.db; hostname")?, "start one two git\n");
+    ensure!(project.0.vm("git")?["labels"].get("tier").is_none());
+    assert_eq!(project.apply()?.ok()?.stdout, "2 unchanged\n");
+
+    fs::write(&database, "other ")?;
+    let refused = project.apply()?.expect_code(4)?;
+    ensure!(refused.stderr.contains("and git:/.poold-files/var/lib/app.db"), "{refused:?}");
+    run_all(&project.0, "container cp git:/.poold-files/var/lib/app.db forge/app.db")?;
+    project.apply()?.ok()?;
+    fs::write(project.path("../word"), "three")?;
+    project.apply()?.ok()?;
+    ensure!(project.shell("cat /var/lib/app.db")?.ends_with("two three"));
+    Ok(())
+}

@@ -151,3 +151,20 @@ fn changed_user_data_of_the_same_length_gives_a_warning() -> Result<()> {
     }
     Ok(())
 }
+
+#[test]
+fn a_changed_network_configuration_reaches_an_existing_vm() -> Result<()> {
+    let _turn = in_turn();
+    let pool = Pool::builder().hosts(1).timing(Timing::Fast).start()?;
+    import_template(&pool)?;
+    let mut digests = Vec::new();
+    for address in ["192.0.2.5/24", "192.0.2.6/24"] {
+        let config = format!("{{version: 2, ethernets: {{ens3: {{addresses: [{address}]}}}}}}");
+        let text =
+            format!("{{kind: Vm, name: web, template: debian-12, seed: {{network_config: '{config}'}}}}");
+        converges(&pool, &text, "")?;
+        digests.push(pool.vm("web")?["spec"]["seed"]["network_config_digest"].clone());
+    }
+    assert_ne!(digests[0], digests[1]);
+    Ok(())
+}

@@ -37,6 +37,8 @@ pub struct Mount<'a> {
 
 pub enum Substitute {
     Files(Vec<File>),
+    /// A place in the container's volume of single files, for this file.
+    Writable(PathBuf),
     /// A volume for this folder, with the files to copy into it.
     Volume(PathBuf, Option<Scan>),
 }
@@ -69,6 +71,11 @@ pub fn substitute(project: &Project, mount: &Mount) -> Mapped<Substitute> {
             Ok(scan) => Ok(Substitute::Volume(path, scan)),
             Err(problem) => refuse(&problem, USE_A_VOLUME),
         };
+    }
+    // The agent would add its own lines to these files, unless they are among the container's settings.
+    let has_names = matches!(target, "/etc/hosts" | "/etc/hostname" | "/etc/resolv.conf");
+    if !is_read_only && path.is_file() && !has_names {
+        return Ok(Substitute::Writable(path));
     }
     let exists = !matches!(path.try_exists(), Ok(false));
     let files = if exists { copy(project, mount, &path)? } else { Vec::new() };

@@ -10,12 +10,14 @@ use super::{
 };
 use crate::commands::{
     apply::{
+        folder::Scan,
         input::Node,
         manifest::Manifest,
         schema::{FILES, Kind, MOUNTS},
     },
-    container::values::sha256,
+    container::values::{self, sha256},
 };
+use guest_protocol::folder::SINGLE_FILES_PATH;
 use proto::limits::{
     NAME_BYTES_MAX,
     pool::{CONTAINER_FILES_BYTES_MAX, CONTAINER_FILES_MAX, VM_DISKS_MAX},
@@ -37,15 +39,28 @@ pub struct Volumes {
     folders: Vec<(PathBuf, String)>,
 }
 
+/// The single files of one service.
+#[derive(Default)]
+struct Files {
+    /// These become settings of the container.
+    copies: Vec<File>,
+    /// These share a volume. The key is the path in the container.
+    writable: BTreeMap<String, PathBuf>,
+}
+
 impl Volumes {
     pub fn mount(&mut self, project: &Project, service: &Node, vm: &mut Manifest) {
-        let (mut mounts, mut files) = (Vec::new(), Vec::new());
+        let (mut mounts, mut files) = (Vec::new(), Files::default());
         let (volumes, configs) = (service.list("volumes"), service.list("configs"));
         let place = service.get("volumes").unwrap_or(service.or_self("configs"));
         let are_few = volumes.len() + configs.len() < VM_DISKS_MAX + CONTAINER_FILES_MAX;
         if are_few {
             mounts.extend(volumes.iter().filter_map(|node| self.entry(project, node, vm, &mut files).ok()?));
-            files.extend(configs.iter().filter_map(|node| secrets::config(project, node).ok()));
+            files.copies.extend(configs.iter().filter_map(|node| secrets::config(project, node).ok()));
+        }
+        let Files { copies: files, writable } = files;
+        if !writable.is_empty() {
+            mounts.extend(volume_of_files(project, place, writable, vm).ok());
         }
         if !are_few || mounts.len() >= VM_DISKS_MAX || !binds::fit(&files) {
             let (volumes, kib) = (VM_DISKS_MAX - 1, CONTAINER_FILES_BYTES_MAX >> 10);
@@ -67,7 +82,7 @@ impl Volumes {
         project: &Project,
         node: &Node,
         vm: &mut Manifest,
-        files: &mut Vec<File>,
+        files: &mut Files,
     ) -> Mapped<Option<Value>> {
         let (kind, mount) = parse(project, node)?;
         let volume = match kind {
@@ -82,7 +97,12 @@ impl Volumes {
                     volume
                 }
                 Substitute::Files(copies) => {
-                    files.extend(copies);
+                    files.copies.extend(copies);
+                    return Ok(None);
+                }
+                Substitute::Writable(file) => {
+                    let target = values::path(mount.target).map_err(|error| project.invalid(node, error))?;
+                    files.writable.insert(target, file);
                     return Ok(None);
                 }
             },
@@ -161,6 +181,19 @@ impl Volumes {
         self.folders.push((folder, container.to_owned()));
         Ok(name)
     }
+}
+
+/// Returns the mount of the volume that keeps what a container writes to its single files.
+fn volume_of_files(
+    project: &Project,
+    node: &Node,
+    files: BTreeMap<String, PathBuf>,
+    vm: &mut Manifest,
+) -> Mapped<Value> {
+    let scan = Scan::of_files(files).map_err(|problem| project.refuse(node, problem, USE_A_VOLUME))?;
+    let volume = derived_name(&vm.name, SINGLE_FILES_PATH);
+    vm.folders.push(scan.into_folder("the list of mounted files", SINGLE_FILES_PATH, &volume).into());
+    Ok(json!({"volume": volume, "path": SINGLE_FILES_PATH, "read_only": false}))
 }
 
 /// Returns the type and the fields of a mount in either syntax.

@@ -101,6 +101,24 @@ fn a_writable_folder_is_the_same_volume_with_and_without_files_which_need_level_
 }
 
 #[test]
+fn writable_files_share_a_volume_and_others_are_settings() {
+    let volumes = "['./acme.json:/acme.json', './app.db:/var/lib//app.db', './app.ini:/etc/app.ini:ro']";
+    let files = [("acme.json", ""), ("app.db", "\0"), ("app.ini", "x")];
+    let input = read(&format!("services: {{a: {{image: a, volumes: {volumes}}}}}"), &files);
+    let container = settings(&input, "shop-a");
+    assert_eq!(container.value("container.mounts")[0]["volume"], "shop-a-poold-files");
+    assert_eq!(
+        Vec::from_iter(container.items("container.files").iter().map(|file| &file["path"])),
+        ["/etc/app.ini"]
+    );
+    let folder = &input.manifests.iter().find(|it| it.name == "shop-a").unwrap().folders[0];
+    assert!(
+        folder.path_of("var/lib/app.db").ends_with("app.db")
+            && folder.path_of("acme.json").ends_with("acme.json")
+    );
+}
+
+#[test]
 fn keys_have_the_meaning_and_the_defaults_of_compose() {
     assert_eq!(setting("", "container.restart"), "no");
     assert_eq!(setting("mem_limit: 1.5GB", "memory_bytes"), 1536 << 20);

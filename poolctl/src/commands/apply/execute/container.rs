@@ -4,18 +4,18 @@ use crate::{
     client::{call, new_meta},
     commands::{
         apply::{
-            schema::{CONTENTS, FILES, FOLDER_DIGEST, IMAGE, MOUNTS},
+            schema::{CONTENTS, FILES, FOLDER_DIGEST, IMAGE, MOUNTS, SECRETS},
             settings::Settings,
             step::{Action, Step},
         },
         container::{pull::Policy, source::Source},
     },
     failure::Failure,
-    output::warning,
     session::Session,
 };
 use proto::v1::{
     self, container_service_client::ContainerServiceClient, secret_service_client::SecretServiceClient,
+    vm_service_client::VmServiceClient,
 };
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -71,8 +71,12 @@ pub async fn template(wanted: &Settings, session: &Session) -> Result<Option<Str
     Ok(Some(Source::resolve(&image, Policy::Missing, session).await?.template))
 }
 
-/// Starts an update if the step changes a container's settings.
+/// Starts an update if the step changes a container's settings, or a restart for its secrets.
 pub async fn update(step: &Step, wanted: &Settings, session: &Session) -> Result<Option<v1::Task>, Failure> {
+    if step.changed().contains(&SECRETS) {
+        let request = v1::StopVmRequest { meta: new_meta(), vm: step.name.clone(), ..Default::default() };
+        return call!(session.client, VmServiceClient, reboot, request).await.map(Some);
+    }
     if !step.changes_container() {
         return Ok(None);
     }
@@ -94,9 +98,5 @@ pub async fn store_secret(step: &Step, session: &Session) -> Result<(), Failure>
         replace: step.action == Action::Change,
         metadata: None,
     };
-    let v1::Secret { name, vms, .. } = call!(session.client, SecretServiceClient, create, request).await?;
-    if !vms.is_empty() {
-        warning(&format!("secret {name} takes effect with `poolctl container restart {}`", vms.join(" ")));
-    }
-    Ok(())
+    call!(session.client, SecretServiceClient, create, request).await.map(drop)
 }

@@ -134,8 +134,10 @@ async fn exchange(
         "these files have changed both in {source} and in the container: {}",
         listed(&comparison.conflicts)
     );
+    let first = &comparison.conflicts[0];
+    let (local, first) = (printable(&folder.path_of(first).to_string_lossy()), printable(first));
     Err(Failure::new(Exit::Blocked, "FILES_CONFLICT", object, cause).with_remedy(format!(
-        "make each equal with `poolctl container cp` between {source}/FILE and {container}:{target}/FILE, or remove it from {source}"
+        "make each equal with `poolctl container cp`, as between {local} and {container}:{target}/{first}, or remove it from {source}"
     )))
 }
 

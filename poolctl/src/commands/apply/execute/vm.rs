@@ -9,7 +9,7 @@ use crate::{
     commands::{
         apply::{
             current::{Current, if_permitted},
-            schema::{FOLDERS, IMAGE, Kind, METADATA},
+            schema::{FOLDERS, IMAGE, Kind, METADATA, SECRETS},
             settings::{NicSettings, Settings, list_edits},
             step::{Phase, Step},
         },
@@ -106,7 +106,7 @@ fn spec(wanted: &Settings) -> v1::VmSpec {
 fn changes_spec(step: &Step) -> bool {
     step.changed().iter().any(|key| {
         !METADATA.contains(key)
-            && !["disk_size_bytes", FOLDERS].contains(key)
+            && !["disk_size_bytes", FOLDERS, SECRETS].contains(key)
             && !key.starts_with("container.")
     })
 }
@@ -203,6 +203,10 @@ pub async fn change(step: &Step, wanted: &Settings, client: &Client) -> Result<(
         let firewall =
             wanted.changes(current, "firewall").then(|| v1::Names { names: wanted.names("firewall") });
         let keys = wanted.given("seed.ssh_keys").filter(|_| wanted.changes(current, "seed.ssh_keys"));
+        let network_config =
+            wanted.changes(current, "seed.network_config").then(|| wanted.text("seed.network_config").into());
+        let seed =
+            v1::VmSeedChange { ssh_keys: keys.unwrap_or_default(), network_config, ..Default::default() };
         let request = v1::SetVmRequest {
             meta: new_meta(),
             vm: name.clone(),
@@ -217,7 +221,7 @@ pub async fn change(step: &Step, wanted: &Settings, client: &Client) -> Result<(
             change_nics: nic_changes(&current.nic_settings(), kept_nics),
             remove_nics: remove_nics.into_iter().map(|nic| nic.mac).collect(),
             eject: current.names("pc.cdroms").into_iter().filter(|image| !cdroms.contains(image)).collect(),
-            seed: keys.map(|ssh_keys| v1::VmSeedChange { ssh_keys, ..Default::default() }),
+            seed: (seed != v1::VmSeedChange::default()).then_some(seed),
             ..Default::default()
         };
         let vm = call!(client, Vms, set, request.clone()).await?;

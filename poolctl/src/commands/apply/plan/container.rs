@@ -46,8 +46,8 @@ pub fn complete(manifest: &mut Manifest, before: &Settings, current: &Current) -
     if let Some(folder) = manifest.folders.first()
         && current.pool.feature_level < Feature::FolderVolumes.level()
     {
-        let cause = format!("the files of {} can be copied only when all hosts are upgraded", folder.source);
-        let remedy = "finish the upgrade, or mount the folder with `:ro` if the service only reads it";
+        let cause = format!("{} can be copied only when all hosts are upgraded", folder.source);
+        let remedy = "finish the upgrade, or add `:ro` to the mounts that the service only reads";
         return Err(manifest.blocked(MOUNTS, "LEVEL_TOO_LOW", cause).with_remedy(remedy));
     }
     folder_digests(manifest, before, current);

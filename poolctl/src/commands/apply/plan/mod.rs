@@ -8,6 +8,7 @@ mod network;
 mod nics;
 mod prune;
 mod rules;
+mod service;
 #[cfg(test)]
 mod tests;
 mod vm;
@@ -76,11 +77,15 @@ impl Planner<'_> {
         let existing = current.settings(manifest.kind, &manifest.name);
         let mut before = existing.cloned().unwrap_or_default();
         warn_of_overridden(manifest, current);
+        service::reset_removed(manifest, &before);
         rules::scope(manifest, &current.scope)?;
         let phase = match (manifest.kind, own_disks.get(&manifest.name)) {
             (Kind::Network, _) => network::complete(manifest, &before),
             (Kind::Firewall, _) => Ok(Phase::Firewalls),
-            (Kind::Secret, _) => Ok(Phase::Secrets),
+            (Kind::Secret, _) => {
+                self.warn_of_other_users(manifest, &before);
+                Ok(Phase::Secrets)
+            }
             (Kind::Volume, None) => rules::volume(manifest, &before, current).map(|()| Phase::Volumes),
             (Kind::Volume, Some(size)) => {
                 before.set("size_bytes", size);
@@ -93,6 +98,7 @@ impl Planner<'_> {
         self.check_references(manifest, &before)?;
         let mut step = Step::between(existing.map(|_| before), manifest, phase);
         effects::predict(manifest, &mut step, current, booted, self.removal)?;
+        service::renew_secrets(manifest, &mut step, current);
         // A restart waits for the dependencies, unless another container may need a port or a volume that it releases.
         if manifest.depth() > 0
             && step.boots_container()
@@ -105,6 +111,16 @@ impl Planner<'_> {
         steps.extend((step.action.is_change() || power.is_none()).then_some(step));
         steps.extend(power);
         Ok(())
+    }
+
+    /// Names the containers outside the files that keep the old content of a changed secret.
+    fn warn_of_other_users(&self, secret: &Manifest, before: &Settings) {
+        let users = self.current.secrets.get(&secret.name).into_iter().flat_map(|it| &it.vms);
+        let others = users.filter(|vm| !self.declared.contains(&(Kind::Vm.word(), (*vm).clone())));
+        let others = Vec::from_iter(others.map(String::as_str)).join(" ");
+        if !others.is_empty() && secret.settings.changes(before, "content") {
+            secret.warn("name", format!("other containers get it with `poolctl container restart {others}`"));
+        }
     }
 
     fn check_references(&self, manifest: &Manifest, before: &Settings) -> Result<(), Failure> {

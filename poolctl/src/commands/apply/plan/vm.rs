@@ -34,7 +34,7 @@ pub fn new_disks(manifest: &Manifest, current: &Current) -> Vec<(String, u64)> {
 
 pub fn complete(manifest: &mut Manifest, before: &mut Settings, current: &Current) -> Result<(), Failure> {
     let vm = current.vms.get(&manifest.name);
-    cloud_init(manifest, vm)?;
+    cloud_init(manifest, before, vm)?;
     container::complete(manifest, before, current)?;
     nics::complete(manifest, before, current);
     rules::ignore_order(&mut manifest.settings, before, "firewall");
@@ -121,7 +121,7 @@ fn existing(
     Ok(())
 }
 
-fn cloud_init(manifest: &mut Manifest, vm: Option<&v1::Vm>) -> Result<(), Failure> {
+fn cloud_init(manifest: &mut Manifest, before: &mut Settings, vm: Option<&v1::Vm>) -> Result<(), Failure> {
     let Some(first) = manifest.settings.first_of("seed.") else { return Ok(()) };
     if vm.is_none() && (manifest.settings.has("template") || manifest.settings.has(IMAGE)) {
         if seed::has_network_section(manifest.settings.text("seed.user_data").as_bytes()) {
@@ -145,8 +145,11 @@ fn cloud_init(manifest: &mut Manifest, vm: Option<&v1::Vm>) -> Result<(), Failur
     let fixed = [
         ("seed.user", manifest.settings.text("seed.user") == seed.user),
         matches("seed.user_data", seed.user_data_bytes, &seed.user_data_digest),
-        matches("seed.network_config", seed.network_config_bytes, &seed.network_config_digest),
     ];
+    match matches("seed.network_config", seed.network_config_bytes, &seed.network_config_digest) {
+        (key, true) => drop(manifest.settings.0.remove(key)),
+        (key, false) => before.set(key, format!("({} bytes)", seed.network_config_bytes)),
+    }
     for (key, is_same) in fixed {
         if manifest.settings.0.remove(key).is_some() && !is_same {
             manifest.warn(key, format!("`{key}` differs, but applies only to a new VM"));
