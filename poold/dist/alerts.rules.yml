@@ -97,7 +97,7 @@ groups:
           severity: critical
         annotations:
           summary: 'a certificate has expired or expires within 7 days'
-          description: '`poolctl user renew`; if it has expired, `poolctl user rotate` or `poold admin` on a host'
+          description: '`poolctl user renew`; if it has expired, `poolctl user rotate --keep-access` or `poold admin` on a host'
       - alert: PoolClockOff
         expr: 'max by (alert) (pool_alerts{alert="clock-off"}) > 0'
         for: 0s

@@ -28,6 +28,10 @@ pub enum Feature {
     FaithfulCopies,
     /// A private network can't have the subnet of a host.
     CheckedPrivateSubnets,
+    /// The replacement of a user's key also revokes the credentials that the old key may have created.
+    RevokingRotation,
+    /// A template that is made from a VM is hidden from other teams until it is shared.
+    PrivateTemplates,
 }
 
 impl Feature {
@@ -43,7 +47,9 @@ impl Feature {
             | Self::ProtectionReports
             | Self::AttributedEvents
             | Self::FaithfulCopies
-            | Self::CheckedPrivateSubnets => 8,
+            | Self::CheckedPrivateSubnets
+            | Self::RevokingRotation
+            | Self::PrivateTemplates => 8,
         }
     }
 }

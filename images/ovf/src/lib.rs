@@ -115,6 +115,8 @@ pub struct Machine {
 pub struct NativeSettings {
     pub is_linux: bool,
     pub has_tpm: bool,
+    /// Whether the platform filters the VM's traffic. The rules are not imported.
+    pub has_firewall: bool,
     pub serial_number: Option<String>,
     pub tags: Vec<String>,
     pub description: String,

@@ -1,7 +1,7 @@
 //! Plans the objects that an appliance becomes in a pool: VMs and volumes with valid, free names, networks, and a group for the start order.
 
 use crate::{Appliance, Disk, Machine, NativeSettings, Nic, Platform};
-use proto::v1::{CreateVmRequest, Metadata, NewDisk, NewVm, NewVms, PcSpec, VmSpec};
+use proto::v1::{CreateVmRequest, Metadata, Names, NewDisk, NewVm, NewVms, PcSpec, VmSpec};
 use std::{collections::BTreeSet, convert::Infallible, path::Path, str::FromStr};
 use types::{
     MacAddress,
@@ -46,6 +46,8 @@ pub struct Options<'a> {
     pub nets: &'a [Network],
     /// Whether the VMs get the q35 machine with their original device models.
     pub keep_models: bool,
+    /// The VMs' rule sets, or `None` if the operator has not chosen any.
+    pub firewall: Option<&'a [String]>,
 }
 
 /// VM and volume names that already exist in the pool, which an appliance import must not reuse.
@@ -69,6 +71,7 @@ pub struct PlannedVm {
     platform: Platform,
     keep_models: bool,
     native: Option<NativeSettings>,
+    firewall: Option<Names>,
     /// The original of each NIC.
     pub nics: Vec<Nic>,
 }
@@ -93,6 +96,7 @@ impl PlannedVm {
         let spec = Some(VmSpec {
             bus: Some("pci".to_owned()),
             machine: keep_models.then(|| "q35".to_owned()),
+            firewall: self.firewall.clone(),
             ..VmSpec::default()
         });
         let origin = PcSpec {
@@ -172,6 +176,9 @@ pub enum PlanError {
     /// Some of the appliance's networks have no mapping.
     #[error("it uses networks that the pool does not know: {}", .0.join(", "))]
     Unmapped(Vec<String>),
+    /// The VM would be more open than its original.
+    #[error("it has a firewall, whose rules are not imported")]
+    Firewall,
 }
 
 impl PlanError {
@@ -181,6 +188,9 @@ impl PlanError {
         match self {
             Self::BadName(_) | Self::SameName(_) => "choose one with --name".to_owned(),
             Self::NoSuchNetwork { .. } => "correct --net".to_owned(),
+            Self::Firewall => {
+                "write the rules with `poolctl firewall create`, and pass --firewall RULESET; or pass --firewall none".to_owned()
+            }
             Self::Unmapped(names) => {
                 let option =
                     |name| format!("--net {}", images::quoted(Path::new(&format!("{name}=NETWORK"))));
@@ -198,6 +208,12 @@ impl Appliance {
     #[must_use]
     pub fn is_ordered(&self) -> bool {
         self.machines.len() > 1 && self.machines.iter().any(|machine| machine.start.is_some())
+    }
+
+    /// Returns whether the source platform filters the traffic of any VM.
+    #[must_use]
+    pub fn has_firewall(&self) -> bool {
+        self.machines.iter().flat_map(|machine| &machine.native).any(|native| native.has_firewall)
     }
 
     /// Returns the appliance's VMs in start order. VMs that the start order doesn't list come last.
@@ -256,9 +272,12 @@ impl Plan {
     /// Plans an import. Volumes get unused names; a VM or group whose name is taken is rejected later by the pool.
     ///
     /// # Errors
-    /// Fails if the operator must first choose a name or map a network.
+    /// Fails if the operator must first choose a name, a network or a firewall.
     pub fn new(appliance: &Appliance, options: Options<'_>, taken: &TakenNames) -> Result<Self, PlanError> {
         check_networks(appliance, options.nets)?;
+        if appliance.has_firewall() && options.firewall.is_none() {
+            return Err(PlanError::Firewall);
+        }
         let machines = appliance.in_start_order();
         let names = vm_names(&machines, options.name, &taken.vms)?;
         let mut volumes = taken.volumes.clone();
@@ -367,6 +386,7 @@ fn planned(
         platform,
         keep_models: keep_models || machine.native.is_some(),
         native: machine.native.clone(),
+        firewall: options.firewall.map(|names| Names { names: names.to_vec() }),
         nics,
         name,
     }
@@ -412,7 +432,7 @@ mod tests {
         let appliance = Appliance { machines, ..Appliance::default() };
         Plan::new(
             &appliance,
-            Options { file: Path::new("my shop.ova"), name, nets: &nets, keep_models: false },
+            Options { file: Path::new("my shop.ova"), name, nets: &nets, keep_models: false, firewall: None },
             taken,
         )
     }

@@ -106,7 +106,10 @@ fn describe_native(
     if found.next().is_some() {
         return Err(OvfError::Unsupported("more than one descriptor").into());
     }
-    let appliance = dialect.parse(&read_whole(file, descriptor, "descriptor")?, DEFAULT_NAME)?;
+    let mut appliance = dialect.parse(&read_whole(file, descriptor, "descriptor")?, DEFAULT_NAME)?;
+    if let Some(rules) = named("fw").next().filter(|_| dialect == Dialect::Proxmox) {
+        files::add_firewall(&mut appliance, &read_whole(file, rules, "firewall file")?);
+    }
     with_all_disks(appliance, |disk| files::locate(disk, |name| member(members, name))).map(Some)
 }
 

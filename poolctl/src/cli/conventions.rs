@@ -24,17 +24,19 @@ const DRY_RUN: &str = "pool-dry-run";
 
 /// The nouns, each with those of its commands that have that option.
 const DRY_RUNS: &[(&str, &str)] = &[
-    ("backup", "restore"),
+    ("backup", "restore delete"),
+    ("ca", "finish"),
     ("cluster", "delete"),
     ("container", "delete"),
     ("disk", "remove"),
     ("firewall", "set delete"),
     ("group", "delete"),
-    ("host", "drain remove confirm-dead"),
+    ("host", "drain remove forget confirm-dead"),
     ("image", "delete"),
     ("lost-found", "delete"),
     ("net", "set delete"),
     ("notification", "delete"),
+    ("oidc", "set disable"),
     ("plan", "set delete"),
     ("registry", "delete"),
     ("secret", "delete"),
@@ -42,9 +44,10 @@ const DRY_RUNS: &[(&str, &str)] = &[
     ("ssh-key", "delete"),
     ("target", "remove"),
     ("template", "create delete"),
+    ("token", "revoke"),
     ("trash", "purge"),
-    ("user", "delete"),
-    ("vm", "stop reboot revert delete delete-snapshot"),
+    ("user", "rotate delete"),
+    ("vm", "stop reboot resume revert delete delete-snapshot"),
     ("volume", "resize revert recover delete"),
 ];
 

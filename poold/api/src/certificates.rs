@@ -94,7 +94,7 @@ fn sentence(ExpiringCertificate { user, ends_ms, .. }: &ExpiringCertificate, now
             let how = if *ends_ms > now_ms {
                 "`poolctl user renew`"
             } else {
-                "`poolctl user rotate`, or `poold admin` on a host"
+                "`poolctl user rotate --keep-access`, or `poold admin` on a host"
             };
             format!("the certificate of user {user} {}: {how}", when(*ends_ms))
         }

@@ -126,7 +126,10 @@ async fn make(
     users
         .set_role(SetUserRoleRequest { meta: None, name: name.clone(), role, selector: Some(String::new()) })
         .await?;
-    Ok(users.rotate(RotateUserRequest { meta: None, name, public_key }).await?.into_inner())
+    Ok(users
+        .rotate(RotateUserRequest { meta: None, name, public_key, keep_access: true })
+        .await?
+        .into_inner())
 }
 
 fn is_transient(status: &Status) -> bool {

@@ -13,7 +13,7 @@
 
 use crate::{
     GovernRejection, PoolState, Rejection,
-    command::{BackupCommand, Command, FirewallCommand, NetworkCommand, RestoredVm, VmCommand},
+    command::{BackupCommand, Command, FirewallCommand, NetworkCommand, RestoredVm, UserCommand, VmCommand},
     limits::{TEMPLATES_MAX, TEMPLATES_WITH_IMAGES_MAX, VM_DISKS_MAX, VM_MMIO_DISKS_MAX},
     replay::OldRule,
     spec::{PciBus, VmSpec},
@@ -120,6 +120,7 @@ impl Command {
             Self::Network(NetworkCommand::CreatePrivate { change, .. }) if !change.owner.is_empty() => {
                 Some(Feature::FaithfulCopies)
             }
+            Self::User(UserCommand::RotateUser { keeps_access: true, .. }) => Some(Feature::RevokingRotation),
             _ => self.at_level_7().map(|_| Feature::CombinedVmOptions),
         }
     }

@@ -71,6 +71,19 @@ fn each_kind_of_source_gives_the_same_vm() -> Result<()> {
 }
 
 #[test]
+fn a_source_with_a_firewall_is_imported_only_with_a_choice_of_rule_sets() -> Result<()> {
+    let _turn = in_turn();
+    let pool = pool_with_files()?;
+    let import = "poolctl vm import vm/100.conf --net lan";
+    refused(&pool, &format!("printf '[OPTIONS]\\nenable: 1\\n' > vm/100.fw; {import}"), "--firewall none")?;
+    ensure!(shell(&pool, &format!("{import} --dry-run"))?.ok()?.stdout.contains("it has a firewall"));
+    refused(&pool, &format!("{import} --firewall absent"), "absent")?;
+    shell(&pool, &format!("poolctl firewall create ssh --in tcp/22; {import} --firewall ssh"))?.ok()?;
+    assert_eq!(pool.vm("web")?["spec"]["firewall"], serde_json::json!(["ssh"]));
+    Ok(())
+}
+
+#[test]
 fn a_cutover_from_vmware_waits_until_the_vm_is_off_and_its_snapshot_is_merged() -> Result<()> {
     let _turn = in_turn();
     let pool = pool_with_files()?;
@@ -159,6 +172,13 @@ fn the_imported_variables_decide_on_secure_boot_whatever_the_descriptor_suggests
         pool.run("vm delete web --disks")?;
         wait_no_volumes(&pool)?;
     }
+    let given = "poolctl vm create desk --disk 1MiB --vcpus 1 --memory 256MiB --firmware-volume vars";
+    refused(
+        &pool,
+        &format!("poolctl volume import vars keys/vars.raw; {given} --secure-boot=no"),
+        "Secure Boot on",
+    )?;
+    assert_eq!(shell(&pool, &format!("{given} -o json"))?.ok()?.json()?["pc"]["secure_boot"], true);
     let keys_between_passes = "poolctl vm import vm/web.xml --net lan --warm; cp keys/vars.raw vm; poolctl vm import vm/web.xml --warm";
     shell(&pool, keys_between_passes)?.ok()?;
     assert_eq!(pool.vm("web")?["pc"]["secure_boot"], true);

@@ -1,6 +1,6 @@
 //! Finds the disks of a descriptor in its directory or its backup, and nowhere else.
 
-use super::Dialect;
+use super::{Dialect, proxmox, text_of};
 use crate::{Appliance, Disk, OvfError};
 use images::{Folder, Format, ImageError, Layout, Source, Vma};
 use std::{
@@ -79,10 +79,19 @@ pub fn obstacles<'a, T: Ord>(
 pub fn describe_backup(backup: &Vma, name: &str) -> Result<Appliance, OvfError> {
     let descriptor = backup.files.get("qemu-server.conf").ok_or(OvfError::NoMachine)?;
     let mut appliance = Dialect::Proxmox.parse(descriptor, name)?;
-    appliance.machines[0]
-        .others
-        .extend(backup.files.get("qemu-server.fw").map(|_| "firewall rules".to_owned()));
+    if let Some(rules) = backup.files.get("qemu-server.fw") {
+        add_firewall(&mut appliance, rules);
+    }
     Ok(appliance)
+}
+
+/// Takes note of the firewall file of a Proxmox VM, which is not part of its descriptor.
+pub fn add_firewall(appliance: &mut Appliance, rules: &[u8]) {
+    let machine = &mut appliance.machines[0];
+    if let Some(native) = machine.native.as_mut().filter(|_| !rules.is_empty()) {
+        native.has_firewall = proxmox::enables_firewall(&text_of(rules));
+        machine.others.push("firewall rules".to_owned());
+    }
 }
 
 /// Opens a disk, and returns it with the name of its file, which `read` also gets. A disk that is declared as raw is never

@@ -227,6 +227,11 @@ fn nic(element: Element<'_>, is_q35: bool, draft: &mut Draft) -> Result<(), OvfE
         draft.omit(&format!("disconnected NIC on {network}"));
         return Ok(());
     }
+    // The pool's address guard does the work of the standard filters against spoofing.
+    let is_guard = |filter: &str| {
+        filter == "clean-traffic" || filter.starts_with("no-") && filter.ends_with("-spoofing")
+    };
+    draft.settings.has_firewall |= element.get("filterref@filter").is_some_and(|filter| !is_guard(filter));
     let options = ["filterref", "bandwidth", "mtu"].into_iter().filter(|it| element.at(it).is_some());
     for option in options.chain(element.get("vlan@trunk").map(|_| "trunk")) {
         draft.omit(&format!("option {option} of the NIC on {network}"));

@@ -84,6 +84,14 @@ pub fn read(text: &str, draft: &mut Draft) -> Result<(), OvfError> {
     Ok(())
 }
 
+/// Returns whether a VM's firewall file, as in pve-firewall(8), switches its firewall on.
+pub fn enables_firewall(text: &str) -> bool {
+    let lines = text.lines().map(|line| line.split('#').next().unwrap_or_default().trim());
+    let options = lines.skip_while(|line| !line.eq_ignore_ascii_case("[options]")).skip(1);
+    let mut pairs = options.take_while(|line| !line.starts_with('[')).filter_map(|line| line.split_once(':'));
+    pairs.any(|(key, value)| key.trim().eq_ignore_ascii_case("enable") && is_on(Some(&value.trim())))
+}
+
 fn identity(smbios: &Settings<'_>, draft: &mut Draft) {
     draft.set_uuid(smbios.get("uuid").copied());
     draft.settings.serial_number = smbios.get("serial").map(|text| {

@@ -90,3 +90,22 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn only_a_firewall_that_filters_more_than_spoofing_counts() {
+    let has_firewall = |machine: Machine| machine.native.unwrap().has_firewall;
+    for (rules, expected) in [
+        ("[OPTIONS]\n\nenable: 1\n\n[RULES]\nIN SSH(ACCEPT)\n", true),
+        ("\u{feff}[options]\r\npolicy_in: DROP\r\nenable:1 # on\r\n", true),
+        ("[OPTIONS]\nenable: 0\n", false),
+        ("[RULES]\nIN SSH(ACCEPT) # enable: 1\n", false),
+    ] {
+        let mut appliance = Dialect::Proxmox.parse(PROXMOX.as_bytes(), "unnamed").unwrap();
+        files::add_firewall(&mut appliance, rules.as_bytes());
+        assert_eq!(has_firewall(appliance.machines.remove(0)), expected, "{rules}");
+    }
+    for (filter, expected) in [("clean-traffic", false), ("no-mac-spoofing", false), ("only-ssh", true)] {
+        let domain = LIBVIRT.replace("</interface>", &format!("<filterref filter='{filter}'/></interface>"));
+        assert_eq!(has_firewall(read(domain).unwrap()), expected, "{filter}");
+    }
+}

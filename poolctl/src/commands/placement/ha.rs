@@ -51,7 +51,7 @@ pub enum HaCommand {
 /// Runs a `poolctl ha` subcommand.
 ///
 /// # Errors
-/// Fails if the pool rejects the request, or if `ha plan` finds VMs that could not restart.
+/// Fails if the pool rejects the request, or if `ha plan` finds VMs that could not restart or go on.
 pub async fn run(command: HaCommand, session: &mut Session) -> Result<(), Failure> {
     let (pool, sentence) = match command {
         HaCommand::Plan { fail, fail_zone } => return ha_plan(fail, fail_zone, session).await,
@@ -96,7 +96,7 @@ async fn ha_plan(fail: u32, zone: Option<String>, session: &mut Session) -> Resu
     let view = HaPlanView { fail, plan };
     session.output.show(&view)?;
     view.plan.warnings.iter().for_each(|text| warning(&format!("warning: {text}")));
-    let HaPlanResponse { unplaced, reasons, no_restart, loses_quorum, .. } = &view.plan;
+    let HaPlanResponse { unplaced, reasons, no_restart, loses_quorum, halted, worst, .. } = &view.plan;
     if let Some(zone) = zone.filter(|_| *loses_quorum || !view.plan.stalled_volumes.is_empty()) {
         let (cause, remedy) = match loses_quorum {
             true => ("the pool would lose its quorum".to_owned(), "add a host or witness in a third zone"),
@@ -117,6 +117,18 @@ async fn ha_plan(fail: u32, zone: Option<String>, session: &mut Session) -> Resu
         warning(&format!(
             "warning: these VMs stay down if their host fails, since they have `--ha none`: {vms}"
         ));
+    }
+    if unplaced.is_empty() && !halted.is_empty() {
+        let (effect, remedy) = match loses_quorum {
+            true => ("pause, since the pool loses its quorum", "add a host or a witness"),
+            false => ("stop writing", "give their disks more replicas with `poolctl volume set`"),
+        };
+        let cause = format!(
+            "without {}, these VMs on other hosts would {effect}: {}",
+            worst.join(", "),
+            halted.join(", ")
+        );
+        return Err(Failure::new(Exit::Blocked, "GUESTS_AT_RISK", "pool", cause).with_remedy(remedy));
     }
     if unplaced.is_empty() {
         return Ok(());
@@ -179,6 +191,7 @@ mod tests {
     #[test]
     fn a_plan_is_one_flat_record() {
         let plan = HaPlanResponse {
+            halted: Vec::new(),
             stalled_volumes: Vec::new(),
             vms: 3,
             unplaced: vec!["a".into()],
@@ -192,7 +205,8 @@ mod tests {
         assert_eq!(
             shape(&HaPlanView { fail: 1, plan }),
             json!({"fail": 1, "worst": ["h1"], "vms": 3, "unplaced": ["a"], "revision": 2, "reasons": ["full"],
-                "warnings": ["one voter"], "no_restart": ["b"], "stalled_volumes": [], "loses_quorum": true})
+                "warnings": ["one voter"], "no_restart": ["b"], "stalled_volumes": [], "loses_quorum": true,
+                "halted": []})
         );
     }
 }

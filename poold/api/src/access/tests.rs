@@ -180,7 +180,11 @@ fn a_deleted_user_and_a_replaced_key_are_void_at_once() {
     let demoted =
         accept(Command::User(UserCommand::SetUserRole { name: name(), role: Role::Viewer, scope: None }));
     assert_eq!(reader.check(&demoted, 1).unwrap_err().code(), Code::PermissionDenied);
-    let rotated = accept(Command::User(UserCommand::RotateUser { name: name(), key_hash: [2; 32] }));
+    let rotated = accept(Command::User(UserCommand::RotateUser {
+        name: name(),
+        key_hash: [2; 32],
+        keeps_access: false,
+    }));
     assert_eq!(caller_of(&rotated, &ann, &[1; 32]), Caller::Invalid);
     let deleted = accept(Command::User(UserCommand::DeleteUser { name: name() }));
     assert_eq!(caller_of(&deleted, &ann, &[2; 32]), Caller::Invalid);

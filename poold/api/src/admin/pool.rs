@@ -214,6 +214,7 @@ impl PoolService for PoolApi {
         Ok(Response::new(v1::HaPlanResponse {
             vms: u32::try_from(worst.restarts).unwrap_or(u32::MAX),
             unplaced: worst.unplaced.iter().map(name).collect(),
+            halted: worst.halted.iter().map(name).collect(),
             worst: worst.hosts.iter().map(|host| state.host_name(*host)).collect(),
             revision: state.revision,
             reasons: worst.reasons,

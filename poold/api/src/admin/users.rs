@@ -20,6 +20,7 @@ use poold_core::auth::{TOKEN_PREFIX, principal_in, principal_of};
 use poold_core::clock::pool_ms;
 use poold_core::context::NodeContext;
 use poold_core::convert::metadata;
+use poold_core::dry_run;
 use poold_core::identity::{CertificateAuthority, CertificateName};
 use poold_core::status::detailed;
 use proto::labels::format_pairs;
@@ -129,7 +130,24 @@ fn certificate(state: &PoolState, name: &str, certificate_pem: String) -> Result
         certificate_pem,
         ca_pem: trusted_by_users(state),
         addresses: state.members().map(|host| host.address.clone()).collect(),
+        revoked: Vec::new(),
     })
+}
+
+/// Names the credentials that a user has in `before`, but not in `after`.
+fn revoked_credentials(name: &str, before: &PoolState, after: &PoolState) -> Vec<String> {
+    let credentials = |state: &PoolState| {
+        let user = state.user(name).unwrap_or_default();
+        let tokens = state.access_tokens.values().filter(|token| token.user == name);
+        let tokens = tokens.map(|token| {
+            format!("{} {}", if token.is_session() { "session" } else { "access token" }, token.id)
+        });
+        let password = user.login.is_some().then(|| "the password".to_owned());
+        let keys = user.ssh_keys.keys().map(|key| format!("saved SSH key {key}"));
+        Vec::from_iter(password.into_iter().chain(tokens).chain(keys))
+    };
+    let remaining = credentials(after);
+    credentials(before).into_iter().filter(|credential| !remaining.contains(credential)).collect()
 }
 
 #[tonic::async_trait]
@@ -164,16 +182,23 @@ impl UserService for UserApi {
 
     async fn rotate(&self, request: Request<RotateUserRequest>) -> Result<Response<UserCertificate>, Status> {
         let principal = require_user(&request)?;
-        let RotateUserRequest { meta, name, public_key } = request.into_inner();
+        let RotateUserRequest { meta, name, public_key, keep_access } = request.into_inner();
         let state = self.context.read().await?;
         views::found(state.resolve_user(&name))?;
         views::found(state.local_user(&name))?;
-        let pem = sign(&state, &name, &public_key)?;
+        // A dialog asks for the consequences before it generates a key.
+        let pem = if dry_run::is_running() { String::new() } else { sign(&state, &name, &public_key)? };
         let key_hash = *blake3::hash(&public_key).as_bytes();
-        let command = Command::User(UserCommand::RotateUser { name: name.clone(), key_hash });
-        let (_, state) = self.context.change(&principal, meta, command).await?;
+        let keeps_access = keep_access && state.has_feature(proto::Feature::RevokingRotation);
+        let command = Command::User(UserCommand::RotateUser { name: name.clone(), key_hash, keeps_access });
+        let (_, after) = self.context.change(&principal, meta, command).await?;
         certificates::signed(&self.context.consensus, &name, &pem).await;
-        Ok(Response::new(certificate(&state, &name, pem)?))
+        let revoked = revoked_credentials(&name, &state, &after);
+        dry_run::note(
+            &format!("user {name}"),
+            &Vec::from_iter(revoked.iter().map(|it| format!("loses {it}"))),
+        );
+        Ok(Response::new(UserCertificate { revoked, ..certificate(&after, &name, pem)? }))
     }
 
     async fn list(&self, request: Request<ListUsersRequest>) -> Result<Response<ListUsersResponse>, Status> {

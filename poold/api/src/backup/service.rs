@@ -333,7 +333,15 @@ impl BackupService for BackupApi {
         let mut task = self.begun(request.meta.as_ref()).await?;
         if task.is_none() {
             let (repository, work) = self.to_delete(&request.backup, &request.target).await?;
+            let backups =
+                if let BackupWork::Delete { backups } = &work { backups.clone() } else { Vec::new() };
             task = Some(self.start(&principal, request.meta, &repository, work).await?);
+            for id in backups {
+                poold_core::dry_run::note(
+                    &format!("backup {id}"),
+                    &["is deleted from its target".to_owned()],
+                );
+            }
         }
         Ok(Response::new(v1::BackupTasks { tasks: task.into_iter().collect(), skipped: Vec::new() }))
     }

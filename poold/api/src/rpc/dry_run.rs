@@ -1,14 +1,14 @@
 //! The gRPC service `DryRunService`: runs the real handlers of calls against a [draft](poold_core::dry_run) of the state.
 
 use crate::access::{AccessLayer, Guarded};
-use crate::raw_decoder::RawDecoder;
+use crate::raw_decoder;
 use bytes::BufMut as _;
 use http_body_util::Full;
 use pool_state::consequences::{self, Consequence, Effect};
 use poold_core::{auth::require_user, consensus::Consensus, dry_run, scope, status};
 use proto::v1::{self, dry_run_service_server::DryRunService};
 use tonic::codegen::http;
-use tonic::{Code, Request, Response, Status, Streaming, body::Body, service::Routes};
+use tonic::{Code, Request, Response, Status, body::Body, service::Routes};
 use tower::{Layer as _, ServiceExt as _};
 
 /// Maximum number of calls in a request, each of which costs as much as applying an entry.
@@ -40,13 +40,7 @@ impl DryRunApi {
             format!("/pool.v1.{}", call.method).parse().map_err(|_| unsupported(&call.method))?;
         let Ok(response) = self.services.clone().oneshot(request).await;
         let (head, body) = response.into_parts();
-        match Status::from_header_map(&head.headers).filter(|status| status.code() != Code::Ok) {
-            Some(refusal) => Err(refusal),
-            None => Streaming::new_response(RawDecoder, body, head.status, None, Some(usize::MAX))
-                .message()
-                .await
-                .map(drop),
-        }
+        raw_decoder::messages(&head, body)?.message().await.map(drop)
     }
 }
 

@@ -28,7 +28,10 @@ pub async fn create(
     let context = &transfers.context;
     let state = context.read().await?;
     let notes = match views::answered(&state, request.meta.as_ref()) {
-        None => transfers.choose_machine(principal, &state, &mut request).await?,
+        None => {
+            transfers.match_secure_boot(principal, &state, request.spec.as_mut()).await?;
+            transfers.choose_machine(principal, &state, &mut request).await?
+        }
         // The disk of a retried request is attached by now, so the same command can't be built again.
         Some(Outcome::Vm(vm))
             if state.vm(vm).is_ok_and(|vm| vm.name == request.name && vm.spec.pc.is_some()) =>

@@ -254,7 +254,7 @@ impl VmService for VmApi {
 
     async fn set(&self, request: Request<SetVmRequest>) -> Result<Response<Vm>, Status> {
         let principal = require_user(&request)?;
-        let request = request.into_inner();
+        let mut request = request.into_inner();
         let mut attempt = 1;
         let (vm, state) = loop {
             let state = self.context.read().await?;
@@ -265,6 +265,7 @@ impl VmService for VmApi {
                 break (vm, state);
             }
             check_force(&state, &request)?;
+            self.copies.match_secure_boot(&principal, &state, request.spec.as_mut()).await?;
             let command = set_command(&state, &request)?;
             if let Command::Vm(VmCommand::SetVm(set)) = &command {
                 firmware::ensure(&self.context, &principal, &set.to).await?;
@@ -373,7 +374,12 @@ impl VmService for VmApi {
         };
         snapshots::wait_until_resumable(&self.context, &vm).await;
         let command = |vm| Command::Vm(VmCommand::WakeVm { vm, host, discard });
-        self.task(&principal, meta, &vm, command).await
+        let task = self.task(&principal, meta, &vm, command).await?;
+        poold_core::dry_run::note(
+            &format!("vm {vm}"),
+            discard.then(|| "loses its saved memory".to_owned()).as_slice(),
+        );
+        Ok(task)
     }
 
     async fn delete(&self, request: Request<VmChangeRequest>) -> Result<Response<Vm>, Status> {

@@ -2,7 +2,7 @@
 
 use super::exports::{VolumeTransfers, broken};
 use super::machine_choice::{Choice, depends_on_disk};
-use crate::images::firmware::hosts_with_qemu;
+use crate::{images::firmware::hosts_with_qemu, supervisor::Machine};
 use pool_state::{
     PoolState,
     state::{NewTemplate, Vm},
@@ -93,13 +93,25 @@ impl VolumeTransfers {
         }
     }
 
-    /// Opens an unused volume in a transfer session and inspects whether it boots.
     async fn inspect(
         &self,
         principal: &Principal,
         volume: VolumeId,
         cmdline: &str,
     ) -> Result<BootInspection, Status> {
+        let inspect = |machine: Machine| async move {
+            machine.volume_inspect(cmdline).await.map_err(|error| broken(&error))
+        };
+        self.read_unused(principal, volume, inspect).await
+    }
+
+    /// Opens an unused volume in a transfer session, and calls `read` with its process.
+    pub(super) async fn read_unused<T, Read: Future<Output = Result<T, Status>>>(
+        &self,
+        principal: &Principal,
+        volume: VolumeId,
+        read: impl FnOnce(Machine) -> Read,
+    ) -> Result<T, Status> {
         let transfer_session = self.context.transfer_sessions.begin();
         let (_, state) = self
             .context
@@ -107,7 +119,7 @@ impl VolumeTransfers {
             .await?;
         let object = format!("volume {}", found(state.volume(volume))?.name);
         let looked = match self.wait_until_open(volume, transfer_session.key(), None).await {
-            Ok(machine) => machine.volume_inspect(cmdline).await.map_err(|error| broken(&error)),
+            Ok(machine) => read(machine).await,
             Err(status) => Err(status),
         };
         let result = looked.as_ref().map(drop).map_err(Clone::clone);

@@ -56,6 +56,12 @@ pub fn describe(found: &RecoverySource, planned: &PlannedRecovery) -> String {
     list(&mut text, &losses.stopped_vms, |vm| {
         format!("vm {vm}: it was on a removed host, and is stopped; `poolctl vm start {vm}`")
     });
+    if source == BACKUP && found.newest.is_none() {
+        const AS_IN_BACKUP: &str = "valid as in the backup, even if it was revoked later";
+        list(&mut text, state.present_users(), |user| format!("user {}: {AS_IN_BACKUP}", user.name));
+        let tokens = state.access_tokens.values().filter(|token| token.expires_ms > unix_ms());
+        list(&mut text, tokens, |token| format!("{} of user {}: {AS_IN_BACKUP}", token.id, token.user));
+    }
     let is_alone = state.members().count() == 1;
     if source == BACKUP && !is_alone {
         text.push_str("Other survivors may have newer data than this plan shows. They report it when they start, and it is kept.\n");

@@ -133,7 +133,7 @@ pub const RULES: [Rule; 37] = [
         "certificate-ended",
         (Critical, 0),
         "a certificate has expired or expires within 7 days",
-        "`poolctl user renew`; if it has expired, `poolctl user rotate` or `poold admin` on a host",
+        "`poolctl user renew`; if it has expired, `poolctl user rotate --keep-access` or `poold admin` on a host",
     ),
     rule(
         AlertKind::ClockOff,

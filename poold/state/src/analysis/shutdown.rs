@@ -37,15 +37,21 @@ fn is_unusable(state: &PoolState, off: &[HostId], host: HostId, impairment: Impa
     off.contains(&host) || !state.is_responsive(host) || state.is_impaired(host, impairment)
 }
 
+/// Returns whether a volume would accept no writes without `hosts`.
+pub(crate) fn would_stall(state: &PoolState, hosts: &[HostId], volume: &Volume) -> bool {
+    let holders = || state.serving_members(volume).map(|member| state.host_of_store(member.store));
+    holders().any(|host| hosts.contains(&host))
+        && holders().filter(|host| !is_unusable(state, hosts, *host, Impairment::StorageCutOff)).count()
+            < volume.min_isr()
+}
+
 /// Returns the names of the volumes that would accept no writes without `hosts`.
 pub fn stalled_volumes<'a>(state: &'a PoolState, hosts: &[HostId]) -> Vec<&'a str> {
-    let would_stall = |volume: &&Volume| {
-        let holders = || state.serving_members(volume).map(|member| state.host_of_store(member.store));
-        holders().any(|host| hosts.contains(&host))
-            && holders().filter(|host| !is_unusable(state, hosts, *host, Impairment::StorageCutOff)).count()
-                < volume.min_isr()
-    };
-    state.listed_volumes().filter(would_stall).map(|it| it.name.as_str()).collect()
+    state
+        .listed_volumes()
+        .filter(|volume| would_stall(state, hosts, volume))
+        .map(|it| it.name.as_str())
+        .collect()
 }
 
 #[cfg(test)]

@@ -31,6 +31,9 @@ pub enum UserCommand {
         name: String,
         /// BLAKE3 hash of the user's new public key.
         key_hash: [u8; 32],
+        /// Whether the user's other credentials stay. Below feature level 8, they always do.
+        #[serde(default, skip_serializing_if = "is_default")]
+        keeps_access: bool,
     },
     /// Deletes a user.
     DeleteUser { name: String },

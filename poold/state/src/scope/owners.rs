@@ -1,6 +1,7 @@
 //! Finds a principal's scope, and the labels that decide who may access an object.
 
 use crate::{
+    features::Feature,
     rejection::Rejection,
     state::{BackupRepository, BackupSource, Labelled, Metadata, PoolState, Role, Task, Template, Volume},
 };
@@ -122,14 +123,17 @@ impl PoolState {
         covers(scope, &template.metadata.labels) || self.is_shared(template)
     }
 
-    /// Returns whether a template is marked as shared, or has no label that names an owner.
+    /// Returns whether a template is marked as shared, or has neither that mark nor a label that names an owner.
     pub(crate) fn is_shared(&self, template: &Template) -> bool {
         let (labels, of_tokens) = (&template.metadata.labels, &self.settings.token_labels);
-        labels.get(SHARED_LABEL).is_some_and(|value| value == "true")
-            || self
+        match labels.get(SHARED_LABEL).map(String::as_str) {
+            Some("true") => true,
+            Some("false") if self.has_feature(Feature::PrivateTemplates) => false,
+            _ => self
                 .access_labels(labels)
                 .iter()
-                .all(|(key, value)| of_tokens.get(key).is_some_and(|used| !used.contains(value)))
+                .all(|(key, value)| of_tokens.get(key).is_some_and(|used| !used.contains(value))),
+        }
     }
 
     /// Returns whether a VM or volume that `scope` covered in `before` has left the scope.

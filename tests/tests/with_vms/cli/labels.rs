@@ -36,7 +36,10 @@ fn a_selector_acts_on_each_matching_object_and_on_no_other() -> Result<()> {
         deleted.stdout.contains("web deleted") && deleted.stderr.contains("1 of 2 failed"),
         "{deleted:?}"
     );
-    assert_eq!(pool.run("template create base --from-vm db --label os=a")?["labels"], json!({"os": "a"}));
+    assert_eq!(
+        pool.run("template create base --from-vm db --label os=a")?["labels"],
+        json!({"os": "a", "poold/shared": "false"})
+    );
     assert_eq!(pool.run("template set base --protect")?["protected"], true);
     pool.run("template label base os-")?;
     assert_eq!(names(&pool, "template list -l os")?, "");

@@ -29,6 +29,7 @@ fn pool_with_objects() -> Result<Pool> {
         group create shop --rule in-order --vm web
         secret create key image.key
         user create ann --role operator --selector team=b --out ann.toml
+        user token create ann --role viewer
         backup target add nas --folder DIR/nas --key-out nas.key
         backup plan create nightly --target nas --all --at 02:00 --keep last=1
         backup run web";
@@ -62,6 +63,7 @@ fn each_dry_run_names_its_consequences_and_changes_nothing() -> Result<()> {
         ("group delete shop", &["group shop is deleted"]),
         ("secret delete key", &["secret key is deleted"]),
         ("user delete ann", &["user ann is deleted"]),
+        ("backup delete web@latest", &["is deleted from its target"]),
         ("backup plan set nightly --keep last=5", &["keep: last=1 → last=5"]),
         ("backup plan delete nightly", &["vm web is no longer backed up"]),
         ("backup restore web@latest --replace", &["kept as web-old"]),
@@ -78,6 +80,11 @@ fn each_dry_run_names_its_consequences_and_changes_nothing() -> Result<()> {
     ] {
         pool.refuses(&format!("{line} --dry-run"), reason)?;
     }
+
+    let key = pool.dir().join("new.toml");
+    let rotated =
+        pool.poolctl(&words(&format!("user rotate ann --out {} --dry-run", key.display())))?.ok()?;
+    ensure!(rotated.stdout.contains("loses access token") && !key.exists(), "{rotated:?}");
 
     // A dry run has no more rights than its caller.
     for line in ["vm delete web --dry-run", "user delete admin --dry-run"] {

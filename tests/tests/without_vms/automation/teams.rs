@@ -20,6 +20,14 @@ fn tokens_leave_templates_shared_and_a_deleted_users_servers_are_named() -> Resu
         run(&pool, line)?.ok()?;
         assert_eq!(names(&pool, "template --config ann.toml")?, visible, "{line}");
     }
+    run(&pool, "vm create payroll --from debian-12 --no-start")?.ok()?;
+    for (line, visible) in [
+        ("template create golden --from-vm payroll", "debian-12"),
+        ("template label golden poold/shared=true", "debian-12 golden"),
+    ] {
+        run(&pool, line)?.ok()?;
+        assert_eq!(names(&pool, "template --config ann.toml")?, visible, "{line}");
+    }
     run(&pool, "volume create data --size 1MiB --config ann.toml")?.ok()?;
     run(
         &pool,

@@ -1,7 +1,8 @@
+import { callOf } from "../../api/call.ts";
 import { client } from "../../api/client.ts";
 import { type Pool, PoolService } from "../../api/gen/pool/v1/pool_pb.ts";
 import { list } from "../../ui/format.ts";
-import type { Action } from "../action.ts";
+import { type Action, calling } from "../action.ts";
 
 /** Starts a rotation of the pool's certificate authority (CA). */
 export const rotate: Action<Pool> = {
@@ -41,9 +42,6 @@ export const finish: Action<Pool> = {
     ],
     typed: pool.name,
   }),
-  run: async (_, meta) => {
-    await client(PoolService).finishCa({ meta });
-    return {};
-  },
+  ...calling(() => callOf(PoolService.method.finishCa, {})),
   command: () => ["pool", "ca", "finish"],
 };

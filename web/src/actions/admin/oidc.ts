@@ -1,9 +1,11 @@
+import { callOf } from "../../api/call.ts";
 import { client } from "../../api/client.ts";
 import type { OidcSpec } from "../../api/gen/pool/v1/login_pb.ts";
 import { OidcService } from "../../api/gen/pool/v1/login_pb.ts";
 import { words } from "../../ui/format.ts";
 import { option } from "../../ui/shell.ts";
-import type { Action, ActionResult, Meta } from "../action.ts";
+import { type Action, type ActionResult, calling, type Meta, send } from "../action.ts";
+import { mergeList } from "../useDraft.ts";
 import type { Rights } from "./user.ts";
 import { limitOf } from "./user.ts";
 
@@ -25,24 +27,29 @@ export const draftOf = (spec?: OidcSpec) => ({
 
 type Draft = ReturnType<typeof draftOf>;
 
-/** The call replaces all settings, so the changes are applied to the newest ones. Absent `groups` are unchanged. */
-export async function set(
-  changes: Partial<Draft>,
-  groups: readonly GroupMapping[] | undefined,
-  meta: Meta,
-): Promise<ActionResult> {
-  const { spec } = await client(OidcService).show({});
-  const draft = { ...draftOf(spec), ...changes };
-  const mappings = (groups ?? spec?.mappings ?? []).map(each => ({
-    group: each.group,
-    role: each.role,
-    selector: limitOf(each),
-  }));
-  await client(OidcService).set({
-    meta,
+/** The user's edits of the settings that the form was opened with. */
+export interface Edit {
+  before: OidcSpec | undefined;
+  changes: Partial<Draft>;
+  groups: readonly GroupMapping[];
+}
+
+const encoded = (groups: readonly GroupMapping[] = []): string[] =>
+  groups.map(each => JSON.stringify({ group: each.group, role: each.role, selector: limitOf(each) }));
+
+/** The call replaces all settings, so the edits are applied to the `current` ones. */
+export function setCall({ before, changes, groups }: Edit, current: OidcSpec | undefined) {
+  const draft = { ...draftOf(current), ...changes };
+  const merged = mergeList(encoded(before?.mappings), encoded(groups), encoded(current?.mappings));
+  const mappings = merged.map((text): GroupMapping => JSON.parse(text));
+  return callOf(OidcService.method.set, {
     spec: { ...draft, issuer: draft.issuer.trim(), scopes: words(draft.scopes), mappings },
   });
-  return {};
+}
+
+export async function set(edit: Edit, meta: Meta): Promise<ActionResult> {
+  const { spec } = await client(OidcService).show({});
+  return send(setCall(edit, spec), meta);
 }
 
 export const commandOf = (draft: Draft, groups: readonly GroupMapping[]): string[] => [
@@ -72,9 +79,6 @@ export const disable: Action<OidcSpec> = {
       "Passwords and certificates keep working.",
     ],
   }),
-  run: async (_, meta) => {
-    await client(OidcService).disable({ meta });
-    return {};
-  },
+  ...calling(() => callOf(OidcService.method.disable, {})),
   command: () => ["oidc", "disable"],
 };

@@ -74,6 +74,7 @@ export const replaceKey: Action<User> = {
       `Your browser generates a new key and saves it as ${fileOf(name)}. Give this file only to ${name}.`,
     ],
   }),
+  calls: ({ name }) => [callOf(UserService.method.rotate, { name })],
   run: async ({ name }, meta) => {
     await saveCertificate(fileOf(name), meta, publicKey =>
       client(UserService).rotate({ meta, name, publicKey }),

@@ -1,4 +1,5 @@
 import { Code, ConnectError } from "@connectrpc/connect";
+import { callOf } from "../../api/call.ts";
 import { client } from "../../api/client.ts";
 import { sentence } from "../../api/errors.ts";
 import {
@@ -9,6 +10,7 @@ import {
 } from "../../api/gen/pool/v1/backup_pb.ts";
 import { count, moment } from "../../ui/format.ts";
 import type { Action, ActionResult } from "../action.ts";
+import { calling } from "../action.ts";
 
 /** A VM, volume or repository on one target, as the API names it. */
 export interface Source {
@@ -97,7 +99,7 @@ const deleting = <Target>(name: string, keyOf: (target: Target) => BackupKey): A
   role: "admin",
   isDestructive: true,
   disabledReason: () => "",
-  run: async (target, meta) => started(await client(BackupService).delete({ meta, ...refOf(keyOf(target)) })),
+  ...calling(target => callOf(BackupService.method.delete, refOf(keyOf(target))), started),
   command: target => backupCommand("delete", keyOf(target)),
 });
 

@@ -1,4 +1,5 @@
 import { Code, ConnectError } from "@connectrpc/connect";
+import { callOf } from "../../api/call.ts";
 import { client } from "../../api/client.ts";
 import { CONTAINER_KEEP_MS } from "../../api/gen/limits.ts";
 import { ContainerService } from "../../api/gen/pool/v1/container_pb.ts";
@@ -99,6 +100,8 @@ const START_FAILURES = [125, 126, 127];
 const hasFailed = ({ host, state, container }: Vm): boolean =>
   !host && (state === "failed" || (!!container?.problem && START_FAILURES.includes(container.exitCode ?? 0)));
 
+const undoCall = (vm: Vm) => callOf(ContainerService.method.update, { vm: vm.name, undo: true });
+
 export const undo: Action<Vm> = {
   name: "Undo update",
   call: "ContainerService/Update",
@@ -112,8 +115,9 @@ export const undo: Action<Vm> = {
       "Volumes keep their current data.",
     ],
   }),
+  calls: vm => [undoCall(vm)],
   run: async (vm, meta) => {
-    const task = await client(ContainerService).update({ meta, vm: vm.name, undo: true });
+    const task = await undoCall(vm).send(meta);
     if (!hasFailed(vm)) return { task: task.id };
     await completed(task);
     const started = client(VmService).start({ meta: step(meta, "start"), vm: vm.name });

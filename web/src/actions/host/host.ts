@@ -132,10 +132,10 @@ export const forget: Action<Host> = {
     ],
     typed: host.name,
   }),
-  run: async (host, meta) => {
-    await client(HostService).leave({ meta, host: host.name, force: true });
-    return { path: "/" };
-  },
+  ...calling(
+    host => callOf(HostService.method.leave, { host: host.name, force: true }),
+    () => ({ path: "/" }),
+  ),
   command: host => ["host", "forget", host.name],
 };
 
@@ -164,9 +164,6 @@ export const revokeToken: Action<JoinToken> = {
     title: `Revoke token-${token.id}?`,
     effects: ["The token can no longer be used to join. Hosts that have already joined are not affected."],
   }),
-  run: async (token, meta) => {
-    await client(HostService).revokeJoinToken({ meta, id: token.id });
-    return {};
-  },
+  ...calling(token => callOf(HostService.method.revokeJoinToken, { id: token.id })),
   command: token => ["host", "token", "revoke", `token-${token.id}`],
 };

@@ -20,6 +20,8 @@ export interface ImportOptions {
   name: string;
   /** Maps each network of the appliance to a pool network; "" omits the NICs. */
   networks: ReadonlyMap<string, string>;
+  /** The rule set of the VMs, or "none". */
+  firewall?: string;
 }
 
 /** All excerpts go into one request, which also needs space for their offsets and the options. */
@@ -59,9 +61,10 @@ export function notesOf({ summary }: Appliance): string[] {
   return notes;
 }
 
-const optionsOf = ({ summary }: Appliance, { name, networks }: ImportOptions) => ({
+const optionsOf = ({ summary }: Appliance, { name, networks, firewall }: ImportOptions) => ({
   name: name === summary.defaultName ? "" : name,
   networks: Object.fromEntries(summary.networks.map(theirs => [theirs, networks.get(theirs) ?? ""])),
+  ...(firewall && { firewall: { names: firewall === "none" ? [] : [firewall] } }),
 });
 
 export function commandOf(found: Appliance, choices: ImportOptions): string[] {
@@ -70,6 +73,7 @@ export function commandOf(found: Appliance, choices: ImportOptions): string[] {
     ...["vm", "import", found.file.name],
     ...(name ? ["--name", name] : []),
     ...Object.entries(networks).flatMap(([theirs, ours]) => ["--net", `${theirs}=${ours}`]),
+    ...(choices.firewall ? ["--firewall", choices.firewall] : []),
   ];
 }
 

@@ -197,7 +197,7 @@ export const bootInstead: Action<Vm> = {
     title: `Boot ${vm.name} instead of resuming it?`,
     effects: ["The saved memory is discarded. The guest boots as after a power failure."],
   }),
-  run: async (vm, meta) => begun(await client(VmService).wake({ meta, vm: vm.name, discardMemory: true })),
+  ...calling(vm => callOf(VmService.method.wake, { vm: vm.name, discardMemory: true }), begun),
   command: vm => ["vm", "resume", vm.name, "--discard-memory"],
 };
 

@@ -4,6 +4,7 @@ import { useRun } from "../../actions/useRun.ts";
 import { type Appliance, commandOf, importAppliance, notesOf, open } from "../../actions/vm/appliance.ts";
 import { client } from "../../api/client.ts";
 import { type Fault, faultOf } from "../../api/errors.ts";
+import { FirewallService } from "../../api/gen/pool/v1/firewall_pb.ts";
 import { NetworkService } from "../../api/gen/pool/v1/network_pb.ts";
 import { useQuery } from "../../api/useQuery.ts";
 import { vmPath } from "../../display.ts";
@@ -32,11 +33,29 @@ function nameField({ summary }: Appliance): { label: string; hint?: string; isNe
     : { label: "Name prefix", hint: `Optional. ${hint}`, isNeeded: false };
 }
 
+/** Asks for the rule set that takes the place of the source's firewall. */
+function FirewallChoice({ value, onChange }: { value: string; onChange: (value: string) => void }) {
+  const sets = useQuery(signal => client(FirewallService).list({}, { signal }), []);
+  return (
+    <Select
+      label="Rule set in place of the source’s firewall"
+      value={value}
+      onChange={onChange}
+      options={[
+        { value: "", label: "Choose…" },
+        ...(sets.value?.firewalls ?? []).map(({ name }) => ({ value: name, label: name })),
+        { value: "none", label: "None (allow all traffic)" },
+      ]}
+    />
+  );
+}
+
 /** Imports the VMs of a local appliance. The host parses the file, as for `poolctl vm import`. */
 export default function ImportVm({ onClose }: { onClose: () => void }) {
   const [found, setFound] = useState<Appliance>();
   const [fault, setFault] = useState<Fault>();
   const [name, setName] = useState("");
+  const [firewall, setFirewall] = useState("");
   const [chosen, setChosen] = useState<ReadonlyMap<string, string>>(new Map());
   const [progress, setProgress] = useState<Progress>();
   const [problems, setProblems] = useState<readonly string[]>([]);
@@ -52,6 +71,7 @@ export default function ImportVm({ onClose }: { onClose: () => void }) {
     newest.current = file;
     setFound(undefined);
     setFault(undefined);
+    setFirewall("");
     if (!file) return;
     try {
       const opened = await open(pack(all));
@@ -67,10 +87,13 @@ export default function ImportVm({ onClose }: { onClose: () => void }) {
   const theirs = found?.summary.networks ?? [];
   const choices = {
     name: name.trim(),
+    firewall,
     networks: new Map(theirs.map(each => [each, chosen.get(each) ?? ours[0] ?? ""])),
   };
   const field = found && nameField(found);
-  const isReady = field !== undefined && (!field.isNeeded || choices.name !== "") && !run.isBusy;
+  const lacksFirewall = found?.summary.hasFirewall && !firewall;
+  const isReady =
+    field !== undefined && (!field.isNeeded || choices.name !== "") && !lacksFirewall && !run.isBusy;
 
   const begin = async () => {
     if (!found || !isReady) return;
@@ -152,6 +175,7 @@ export default function ImportVm({ onClose }: { onClose: () => void }) {
                   ]}
                 />
               ))}
+              {found.summary.hasFirewall && <FirewallChoice value={firewall} onChange={setFirewall} />}
               {notesOf(found).map(note => (
                 <p key={note} className="soft small">
                   <Text>{note}</Text>

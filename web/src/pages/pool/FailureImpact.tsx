@@ -65,6 +65,13 @@ function Outcome({ plan, fail }: { plan: HaPlanResponse; fail: number }) {
       {noRestart.length === 1 ? "stays down if its host fails" : "stay down if their host fails"}.
     </p>
   );
+  if (plan.unplaced.length === 0 && plan.halted.length > 0)
+    return (
+      <p>
+        If {list(plan.worst)} failed now, <Text>{list(plan.halted)}</Text> could not write to a disk, for lack
+        of replicas.
+      </p>
+    );
   if (plan.unplaced.length === 0)
     return (
       <>

@@ -2,7 +2,7 @@ import { useState } from "react";
 import { ActionButton } from "../../actions/ActionButton.tsx";
 import { andThen } from "../../actions/action.ts";
 import type { GroupMapping } from "../../actions/admin/oidc.ts";
-import { commandOf, disable, draftOf, set } from "../../actions/admin/oidc.ts";
+import { commandOf, disable, draftOf, set, setCall } from "../../actions/admin/oidc.ts";
 import { DialogButton } from "../../actions/DialogButton.tsx";
 import { FaultText } from "../../actions/FaultText.tsx";
 import { FormDialog } from "../../actions/FormDialog.tsx";
@@ -94,8 +94,9 @@ interface EditProperties {
 
 function Edit({ spec, onDone, onClose }: EditProperties) {
   const { draft, changes, field } = useDraft(draftOf(spec), () => ({}));
-  const [edited, setGroups] = useState<readonly GroupMapping[]>();
-  const groups = edited ?? spec?.mappings ?? [NEW_MAPPING];
+  const [before] = useState(spec);
+  const [groups, setGroups] = useState<readonly GroupMapping[]>(spec?.mappings ?? [NEW_MAPPING]);
+  const edit = { before, changes, groups };
   const isSameClient = spec?.issuer === draft.issuer && spec.clientId === draft.clientId;
   return (
     <FormDialog
@@ -103,7 +104,8 @@ function Edit({ spec, onDone, onClose }: EditProperties) {
       verb="Save"
       isReady={groups.length > 0}
       command={commandOf(draft, groups)}
-      submit={meta => set(changes, edited, meta).finally(onDone)}
+      call={spec && setCall(edit, spec)}
+      submit={meta => set(edit, meta).finally(onDone)}
       onClose={onClose}
     >
       <TextField

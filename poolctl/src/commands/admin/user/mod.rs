@@ -67,6 +67,8 @@ pub enum UserCommand {
         no_selector: bool,
     },
     /// Replace the key of a user; the old key stops working immediately
+    ///
+    /// The user's password, tokens, sessions and saved SSH keys are revoked too, since the old key could have created them.
     Rotate {
         /// Name of the user
         #[arg(value_name = "USER", value_parser = reference::name)]
@@ -74,6 +76,9 @@ pub enum UserCommand {
         /// Configuration file to create; it must not exist
         #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath)]
         out: PathBuf,
+        /// Replace only the key, because it has expired and was not stolen
+        #[arg(long)]
+        keep_access: bool,
     },
     /// Delete a user; its key stops working immediately
     Delete {
@@ -112,11 +117,18 @@ pub async fn run(command: UserCommand, session: &mut Session) -> Result<(), Fail
             }
             create(request, out.as_deref(), session).await
         }
-        UserCommand::Rotate { name, out } => {
+        UserCommand::Rotate { name, out, keep_access } => {
             let (key, file) = new_key(&out)?;
-            let request =
-                RotateUserRequest { meta: new_meta(), name, public_key: key.subject_public_key_info() };
+            let request = RotateUserRequest {
+                meta: new_meta(),
+                name,
+                public_key: key.subject_public_key_info(),
+                keep_access,
+            };
             let made = call!(session.client, UserServiceClient, rotate, request).await?;
+            if !made.revoked.is_empty() {
+                crate::output::warning(&format!("also revoked: {}", made.revoked.join(", ")));
+            }
             finish(made, &key, (file, &out), session)
         }
         UserCommand::List => {

@@ -8,7 +8,7 @@ use std::path::PathBuf;
 /// `poolctl vm import …`
 #[derive(Debug, Args)]
 #[command(group(ArgGroup::new("pass").args(["warm", "cutover"])))]
-#[command(group(ArgGroup::new("later").args(["test", "cutover"]).conflicts_with_all(["nets", "replicas", "keep_models", "dry_run", "plan", "warm"])))]
+#[command(group(ArgGroup::new("later").args(["test", "cutover"]).conflicts_with_all(["nets", "firewall", "replicas", "keep_models", "dry_run", "plan", "warm"])))]
 pub struct ImportArguments {
     /// An appliance (.ova, .ovf), a Proxmox backup (.vma, or `-` for standard input), a descriptor with its disks beside it
     /// (.conf, .vmx, libvirt XML), or ssh://HOST/VM on a Proxmox or libvirt host
@@ -22,6 +22,9 @@ pub struct ImportArguments {
     /// repeated. `lan` alone maps all other networks, and `NAME=` omits the NICs on that network
     #[arg(long = "net", value_name = "NAME=NETWORK")]
     pub(super) nets: Vec<Network>,
+    /// Firewall rule sets, or `none`; required if the source has a firewall, whose rules are not imported
+    #[arg(long, value_name = "RULESET", value_delimiter = ',', value_parser = reference::name)]
+    pub(super) firewall: Option<Vec<String>>,
     /// Read a disk from this file, block device or NBD URI, such as scsi0=/dev/pve/vm-100-disk-0; may be repeated.
     /// `DISK=` omits the disk
     #[arg(long = "disk", value_name = "DISK=IMAGE")]

@@ -26,7 +26,8 @@ use proto::v1::Vm;
 ///
 /// # Errors
 /// Fails at the first source that is damaged or incomplete, or that the pool rejects.
-pub async fn run(arguments: ImportArguments, session: &mut Session) -> Result<(), Failure> {
+pub async fn run(mut arguments: ImportArguments, session: &mut Session) -> Result<(), Failure> {
+    arguments.firewall.iter_mut().for_each(|sets| sets.retain(|set| set != "none"));
     let ImportArguments { sources, name, disks, plan, cutover, .. } = &arguments;
     if sources.len() > 1 && (name.is_some() || !disks.is_empty() || plan.is_some() || cutover.is_some()) {
         let failure = Failure::new(

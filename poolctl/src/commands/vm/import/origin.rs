@@ -15,7 +15,8 @@ use ovf::{
 };
 use std::{
     collections::BTreeMap,
-    io::Read as _,
+    fs::File,
+    io::{self, Read},
     os::unix::fs::FileTypeExt as _,
     path::{Path, PathBuf},
 };
@@ -70,7 +71,9 @@ fn read(path: &Path) -> Result<(Appliance, Content), Failure> {
     if let Some(address) = path.to_str().filter(|it| it.starts_with("ssh://")) {
         let mut hypervisor = Box::new(Hypervisor::connect(address)?);
         let (dialect, text) = hypervisor.describe()?;
-        return Ok((parse(dialect, text.as_bytes())?, Content::Remote(hypervisor)));
+        let mut appliance = parse(dialect, text.as_bytes())?;
+        files::add_firewall(&mut appliance, hypervisor.firewall()?.as_bytes());
+        return Ok((appliance, Content::Remote(hypervisor)));
     }
     let file = input::open_once(path).map_err(|error| package_failure(path, error))?;
     let pipe = Pipe::open(file, None).map_err(|error| file_failure(path, &error))?;
@@ -86,11 +89,29 @@ fn read(path: &Path) -> Result<(Appliance, Content), Failure> {
         let package = Box::new(Package::open(path).map_err(|error| package_failure(path, error))?);
         return Ok((package.appliance().clone(), Content::Package(package)));
     };
+    let mut appliance = parse(dialect, &read_text(pipe).map_err(|error| package_failure(path, error))?)?;
+    if dialect == Dialect::Proxmox {
+        let beside = path.with_extension("fw");
+        // On Proxmox itself, the descriptors are in a directory of their node.
+        let rules = match (path.canonicalize(), beside.file_name()) {
+            (Ok(real), Some(name)) if real.starts_with("/etc/pve") => {
+                Path::new("/etc/pve/firewall").join(name)
+            }
+            _ => beside,
+        };
+        if rules.is_file() {
+            let text =
+                File::open(&rules).and_then(read_text).map_err(|error| package_failure(&rules, error))?;
+            files::add_firewall(&mut appliance, &text);
+        }
+    }
+    Ok((appliance, Content::Folder))
+}
+
+/// Reads one byte more than a descriptor may have, so that its parser notices the excess.
+fn read_text(source: impl Read) -> io::Result<Vec<u8>> {
     let mut text = Vec::new();
-    pipe.take(TEXT_BYTES_MAX as u64 + 1)
-        .read_to_end(&mut text)
-        .map_err(|error| package_failure(path, error))?;
-    Ok((parse(dialect, &text)?, Content::Folder))
+    source.take(TEXT_BYTES_MAX as u64 + 1).read_to_end(&mut text).map(|_| text)
 }
 
 impl Origin {

@@ -77,7 +77,13 @@ struct NicPlan {
 fn options<'a>(origin: &'a Origin, arguments: &'a ImportArguments) -> Options<'a> {
     // The disks of a warm import are empty at first, so they can't determine the machine.
     let keep_models = arguments.keep_models || arguments.warm;
-    Options { file: &origin.path, name: arguments.name.as_deref(), nets: &arguments.nets, keep_models }
+    Options {
+        file: &origin.path,
+        name: arguments.name.as_deref(),
+        nets: &arguments.nets,
+        keep_models,
+        firewall: arguments.firewall.as_deref(),
+    }
 }
 
 fn plan_with(origin: &Origin, options: Options<'_>, taken: &TakenNames) -> Result<Plan, Failure> {
@@ -85,13 +91,13 @@ fn plan_with(origin: &Origin, options: Options<'_>, taken: &TakenNames) -> Resul
         .map_err(|error| Failure { exit: Exit::Usage, ..refusal(&origin.path, &error, error.remedy()) })
 }
 
-/// Plans with placeholders for the user's choices.
-fn provisional(origin: &Origin, arguments: &ImportArguments) -> Result<Plan, Failure> {
+/// Plans with placeholders for the names and networks that the user has not chosen.
+fn provisional(origin: &Origin, options: Options<'_>) -> Result<Plan, Failure> {
     let known = origin.appliance.networks();
-    let mut nets = arguments.nets.clone();
+    let mut nets = options.nets.to_vec();
     nets.retain(|net| net.theirs.as_ref().is_none_or(|name| known.contains(name)));
     nets.push(Network { theirs: None, ours: UNDECIDED.to_owned() });
-    let (options, taken) = (Options { nets: &nets, ..options(origin, arguments) }, TakenNames::default());
+    let (options, taken) = (Options { nets: &nets, ..options }, TakenNames::default());
     plan_with(origin, options, &taken)
         .or_else(|_| plan_with(origin, Options { name: Some(UNDECIDED), ..options }, &taken))
 }
@@ -99,7 +105,7 @@ fn provisional(origin: &Origin, arguments: &ImportArguments) -> Result<Plan, Fai
 /// Plans an import. With `--plan`, the result is to be completed by [`VmPlan::apply`].
 pub fn make(origin: &Origin, arguments: &ImportArguments, taken: &TakenNames) -> Result<Plan, Failure> {
     match arguments.plan {
-        Some(_) => provisional(origin, arguments),
+        Some(_) => provisional(origin, options(origin, arguments)),
         None => plan_with(origin, options(origin, arguments), taken),
     }
 }
@@ -110,7 +116,7 @@ pub async fn print(
     arguments: &ImportArguments,
     session: &mut Session,
 ) -> Result<(), Failure> {
-    let plan = provisional(&origin, arguments)?;
+    let plan = provisional(&origin, Options { firewall: Some(&[]), ..options(&origin, arguments) })?;
     let (mut missing, origin) = in_thread(move || Ok((origin.obstacles(), origin))).await?;
     missing.extend(make(&origin, arguments, &TakenNames::default()).err());
     let requests = plan.request(std::iter::repeat(0)).vms;

@@ -140,7 +140,10 @@ impl OidcService for OidcApi {
         let state = self.context.read().await?;
         let new =
             Box::new(settings::parse(request.spec.unwrap_or_default(), state.settings.oidc.as_deref())?);
-        self.bounded(Provider::discover(&self.context.proxy, &new)).await?;
+        // A form tries each half-typed address.
+        if !poold_core::dry_run::is_running() {
+            self.bounded(Provider::discover(&self.context.proxy, &new)).await?;
+        }
         let command = UserCommand::SetOidc { settings: Some(new) };
         let (_, state) = self.context.change(&principal, request.meta, command.into()).await?;
         Ok(Response::new(settings::view(&state)))

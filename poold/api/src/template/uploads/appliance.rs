@@ -130,6 +130,7 @@ fn summary(appliance: &Appliance, file: &str) -> ApplianceSummary {
         ordered: appliance.is_ordered(),
         default_name: appliance.default_name(Path::new(file)).unwrap_or_default(),
         notes: appliance.notes(),
+        has_firewall: appliance.has_firewall(),
     }
 }
 
@@ -139,7 +140,7 @@ fn plan(
     file: &str,
     options: ApplianceOptions,
 ) -> Result<Plan, Status> {
-    let ApplianceOptions { name, networks, keep_models } = options;
+    let ApplianceOptions { name, networks, keep_models, firewall } = options;
     let nets: Vec<Network> =
         networks.into_iter().map(|(theirs, ours)| Network { theirs: Some(theirs), ours }).collect();
     let taken = TakenNames {
@@ -151,9 +152,14 @@ fn plan(
         name: Some(name.as_str()).filter(|name| !name.is_empty()),
         nets: &nets,
         keep_models,
+        firewall: firewall.as_ref().map(|sets| sets.names.as_slice()),
     };
     Plan::new(appliance, options, &taken).map_err(|error| {
-        refused(file, "choose a name, and a network for each one in the file", &error.to_string())
+        refused(
+            file,
+            "choose a name, a network for each one in the file, and a firewall if it has one",
+            &error.to_string(),
+        )
     })
 }
 

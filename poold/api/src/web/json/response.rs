@@ -6,7 +6,7 @@
 use super::calls::Call;
 use super::failure::Failure;
 use super::{NDJSON, blocking, response_of};
-use crate::raw_decoder::RawDecoder;
+use crate::raw_decoder;
 use crate::web::http_errors::error_json;
 use bytes::Bytes;
 use futures::stream;
@@ -15,7 +15,7 @@ use hyper::body::Frame;
 use prost_reflect::{DynamicMessage, SerializeOptions};
 use tonic::body::Body;
 use tonic::codegen::http::{HeaderValue, Response, header};
-use tonic::{Code, Status, Streaming};
+use tonic::{Status, Streaming};
 
 /// As in `poolctl -o json`, keys are in snake case, integers are numbers, and default values are present.
 const FORM: SerializeOptions = SerializeOptions::new()
@@ -26,12 +26,10 @@ const FORM: SerializeOptions = SerializeOptions::new()
 /// Translates a response. Headers such as cookies and the state's age are kept, also for an error.
 pub async fn from_grpc(call: &'static Call, answer: Response<Body>) -> Response<Body> {
     let (head, body) = answer.into_parts();
-    // The messages come from this process, so their size needs no limit.
-    let messages = Streaming::new_response(RawDecoder, body, head.status, None, Some(usize::MAX));
-    let answer = match Status::from_header_map(&head.headers).filter(|status| status.code() != Code::Ok) {
-        Some(status) => Err(status),
-        None if call.method.is_server_streaming() => Ok(lines(call, messages)),
-        None => single(call, messages).await,
+    let answer = match raw_decoder::messages(&head, body) {
+        Err(status) => Err(status),
+        Ok(messages) if call.method.is_server_streaming() => Ok(lines(call, messages)),
+        Ok(messages) => single(call, messages).await,
     };
     let mut answer = answer.unwrap_or_else(|status| Failure::from(status).into_response());
     for (name, value) in &head.headers {

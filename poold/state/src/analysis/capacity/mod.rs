@@ -8,6 +8,7 @@ use crate::{
     command::{Command, HostCommand, VmCommand},
     planner::{LeaderView, plan},
     quorum,
+    shutdown::would_stall,
     state::{Desired, HaPolicy, Host, PoolState, Vm},
 };
 use types::{HostId, VmId};
@@ -20,7 +21,7 @@ mod tests;
 const SETS_MAX: usize = 200;
 
 /// The host failure scenario that leaves the most VMs down.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct WorstCase {
     /// The hosts that fail in this scenario.
     pub hosts: Vec<HostId>,
@@ -30,6 +31,8 @@ pub struct WorstCase {
     pub unplaced: Vec<VmId>,
     /// The reason why each VM in `unplaced` stays down, in the same order.
     pub reasons: Vec<String>,
+    /// The running VMs on the other hosts that would pause without a quorum, or whose writes would stop.
+    pub halted: Vec<VmId>,
 }
 
 /// Returns the worst case of `fail` simultaneous host failures. If `voters` is empty, quorum is ignored and only
@@ -42,10 +45,9 @@ pub fn worst_case(state: &PoolState, voters: &[HostId], fail: usize) -> WorstCas
     let fail = fail.min(up.len());
     let sets = combinations(&up, fail).unwrap_or_else(|| vec![up[..fail].to_vec()]);
     let cases = sets.into_iter().map(|hosts| simulate_failure(state, voters, hosts));
-    let none = WorstCase { hosts: Vec::new(), restarts: 0, unplaced: Vec::new(), reasons: Vec::new() };
     // Among equally bad failure cases, keep the first, so that the result is stable.
-    cases.fold(none, |worst, case| {
-        let weight = |case: &WorstCase| (case.unplaced.len(), case.restarts);
+    cases.fold(WorstCase::default(), |worst, case| {
+        let weight = |case: &WorstCase| (case.unplaced.len() + case.halted.len(), case.restarts);
         if worst.hosts.is_empty() || weight(&case) > weight(&worst) { case } else { worst }
     })
 }
@@ -98,10 +100,18 @@ pub fn simulate_failure(state: &PoolState, voters: &[HostId], hosts: Vec<HostId>
     let needs = |vm: &&Vm| vm.ha() == HaPolicy::Restart && vm.desired != Desired::Stopped;
     let hit = |vm: &&Vm| vm.placement.is_some_and(|host| hosts.contains(&host));
     let affected: Vec<VmId> = state.vms.values().filter(needs).filter(hit).map(|vm| vm.id).collect();
-    if !quorum::survives(state, voters, &hosts) {
+    let has_quorum = quorum::survives(state, voters, &hosts);
+    let halts = |vm: &&Vm| {
+        let mut volumes = vm.open_volumes().filter_map(|id| state.volumes.get(&id));
+        !has_quorum && vm.ha() == HaPolicy::Restart
+            || volumes.any(|volume| would_stall(state, &hosts, volume))
+    };
+    let survivors = state.vms.values().filter(|vm| vm.is_reported_running() && !hit(vm));
+    let halted = survivors.filter(halts).map(|vm| vm.id).collect();
+    if !has_quorum {
         let reason = "the pool would lose quorum, so it could not restart the VM";
         let reasons = affected.iter().map(|_| reason.to_owned()).collect();
-        return WorstCase { hosts, restarts: affected.len(), unplaced: affected, reasons };
+        return WorstCase { hosts, restarts: affected.len(), unplaced: affected, reasons, halted };
     }
     for host in &hosts {
         advance(&mut draft, Command::Host(HostCommand::HostLost { host: *host }));
@@ -132,7 +142,7 @@ pub fn simulate_failure(state: &PoolState, voters: &[HostId], hosts: Vec<HostId>
     let restarts = affected.len();
     let down = affected.into_iter().filter_map(|id| why_down(&id).map(|why| (id, why)));
     let (unplaced, reasons) = down.unzip();
-    WorstCase { hosts, restarts, unplaced, reasons }
+    WorstCase { hosts, restarts, unplaced, reasons, halted }
 }
 
 fn advance(draft: &mut PoolState, command: Command) {

@@ -85,3 +85,13 @@ fn all_sets_are_tried_unless_there_are_too_many() {
     let many: Vec<HostId> = (1..=64).map(HostId).collect();
     assert_eq!(combinations(&many, 2), None);
 }
+
+#[test]
+fn vms_on_the_other_hosts_count_if_they_would_pause() {
+    let mut pool = pool(3);
+    let hosts = pool.hosts();
+    let web = pool.running_vm("web", hosts[1], HaPolicy::Restart);
+    assert_eq!(worst_case(&pool.state, &hosts, 1).halted, []);
+    let worst = worst_case(&pool.state, &hosts[..1], 1);
+    assert_eq!((worst.hosts, worst.unplaced, worst.halted), (vec![hosts[0]], vec![], vec![web]));
+}

@@ -6,6 +6,7 @@ use crate::{
         audit::{Action, host, task},
     },
     command::{Govern, PoolCommand, UserCommand},
+    features::Feature,
     rejection::{ObjectKind, Rejection},
     state::PoolState,
 };
@@ -40,7 +41,12 @@ impl Change<'_> {
                 self.create_user(name, *role, *key_hash, scope)
             }
             UserCommand::SetUserRole { name, role, scope } => self.set_user_role(name, *role, scope.as_ref()),
-            UserCommand::RotateUser { name, key_hash } => self.rotate_user(name, *key_hash),
+            UserCommand::RotateUser { name, key_hash, keeps_access } => {
+                if !keeps_access && self.state.has_feature(Feature::RevokingRotation) {
+                    self.revoke_credentials(name)?;
+                }
+                self.rotate_user(name, *key_hash)
+            }
             UserCommand::DeleteUser { name } => self.delete_user(name),
             UserCommand::UserCertificate { name, ends_ms } => self.user_certificate(name, *ends_ms),
             UserCommand::AddSshKey { user, name, key } => self.add_ssh_key(user, name, key),

@@ -11,6 +11,7 @@ use crate::{
     outcome::Outcome,
     plural::counted,
     rejection::{ObjectKind, Rejection},
+    scope::parse_principal,
     state::{EventKind, FOUNDER, PoolState, Role, User},
 };
 use std::collections::BTreeMap;
@@ -109,6 +110,16 @@ impl Change<'_> {
     pub(crate) fn rotate_user(&mut self, name: &str, key_hash: [u8; 32]) -> Applied {
         let user = self.state.local_user(name)?;
         self.put_user(User { key_hash: Some(key_hash), ..user }, "has another key now")
+    }
+
+    /// Removes all that the holder of a user's key can create to stay in: tokens, sessions, the password and saved SSH keys.
+    /// The token or session of the caller stays.
+    pub(crate) fn revoke_credentials(&mut self, name: &str) -> Result<(), Rejection> {
+        let user = self.state.local_user(name)?;
+        let own = parse_principal(self.principal).and_then(|(_, token)| token);
+        self.forget_access_tokens(|token| token.user == name && Some(token.id) != own);
+        self.state.users.insert(name.to_owned(), User { login: None, ssh_keys: BTreeMap::new(), ..user });
+        Ok(())
     }
 
     pub(crate) fn delete_user(&mut self, name: &str) -> Applied {

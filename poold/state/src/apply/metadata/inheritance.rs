@@ -6,10 +6,14 @@ use super::{access::outside, settings::check_metadata};
 use crate::{
     apply::{Change, principal::continued_task},
     command::{BackupCommand, CloneSource, Command, TemplateCommand, VmCommand, VolumeCommand},
+    features::Feature,
     rejection::Rejection,
     state::{BackupSource, BackupWork, Labelled, Metadata, PoolState, TaskKind},
 };
-use types::{TaskId, TemplateId, VmId, VolumeId, labels::Labels};
+use types::{
+    TaskId, TemplateId, VmId, VolumeId,
+    labels::{Labels, SHARED_LABEL},
+};
 
 /// Returns the metadata for whatever a command creates.
 pub(super) fn for_new_objects(
@@ -60,7 +64,13 @@ fn derive_from_source(state: &PoolState, command: &Command, metadata: &mut Metad
             let others = volume.metadata.labels.clone().into_iter();
             metadata.labels.extend(others.filter(|(key, _)| !state.settings.access_keys.contains(key)));
         }
-        Command::Template(TemplateCommand::TemplateFromVm { vm, .. }) => give_to(of_vm(vm)?),
+        Command::Template(TemplateCommand::TemplateFromVm { vm, .. }) => {
+            give_to(of_vm(vm)?);
+            // The template has the VM's data, which a team that can't see the VM must not get by default.
+            if state.has_feature(Feature::PrivateTemplates) {
+                metadata.labels.entry(SHARED_LABEL.to_owned()).or_insert_with(|| "false".to_owned());
+            }
+        }
         Command::Backup(BackupCommand::StartJob { repository, work: BackupWork::Restore { .. } }) => {
             let repository = state.backup_repositories.get(repository)?;
             // Without a known source, as in a new pool, the labels in the backup apply.

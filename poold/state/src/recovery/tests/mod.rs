@@ -60,7 +60,11 @@ fn a_recovery_from_a_backup_revives_no_key_that_was_revoked_after_it() {
     }
     let backup = pool.state.clone();
     pool.accept(Command::User(UserCommand::DeleteUser { name: "ann".into() }));
-    pool.accept(Command::User(UserCommand::RotateUser { name: "bob".into(), key_hash: [2; 32] }));
+    pool.accept(Command::User(UserCommand::RotateUser {
+        name: "bob".into(),
+        key_hash: [2; 32],
+        keeps_access: false,
+    }));
     let (state, _) = recover(&backup, &Recovery { newest: Some(&pool.state), ..of(&pool.hosts()) }).unwrap();
     let roles = [("ann", 1), ("bob", 1), ("bob", 2)].map(|(name, key)| state.role_of(name, &[key; 32]));
     assert_eq!(roles, [None, None, Some(Role::Admin)]);

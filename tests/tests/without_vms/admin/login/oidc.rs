@@ -120,6 +120,13 @@ fn the_providers_admin_is_no_local_user(pool: &Pool, provider: &mut OidcProvider
         poolctl(pool, &format!("user rotate oidc:admin --out {}/key", pool.dir().display())),
         "OpenID Connect",
     )?;
+    for line in ["oidc disable --dry-run", "oidc set --map other=viewer --dry-run"] {
+        let tried = pool.poolctl(&Vec::from_iter(line.split(' ')))?.ok()?.stdout;
+        ensure!(
+            tried.lines().any(|row| row.starts_with("deleted") && row.contains("user oidc:admin ")),
+            "{tried}"
+        );
+    }
     fails(poolctl(pool, "user delete admin -o json"), "LAST_ADMIN")?;
     Ok(admin)
 }

@@ -76,6 +76,11 @@ impl Hypervisor {
         Ok((dialect, self.run(&["describe"])?))
     }
 
+    /// Returns the VM's firewall file, which is empty if it has none.
+    pub fn firewall(&mut self) -> Result<String, Failure> {
+        self.run(&["firewall"])
+    }
+
     /// Fails unless the VM is either running or powered off.
     pub fn is_running(&mut self) -> Result<bool, Failure> {
         match self.run(&["state"])?.as_str() {

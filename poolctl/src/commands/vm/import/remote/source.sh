@@ -12,6 +12,7 @@ if [ -e /etc/pve ]; then
     platform() { echo proxmox; }
     find_vm() { [[ $1 =~ ^[0-9]+$ && -e /etc/pve/qemu-server/$1.conf ]] && vm=$1 || fail "this node has no VM with the ID $1"; }
     describe() { cat "/etc/pve/qemu-server/$vm.conf"; }
+    firewall() { [ ! -e "/etc/pve/firewall/$vm.fw" ] || cat "/etc/pve/firewall/$vm.fw"; }
     current() { sed '/^\[/,$d' "/etc/pve/qemu-server/$vm.conf"; }
     state() {
         find_vm "$vm" || return
@@ -51,6 +52,7 @@ else
     platform() { echo libvirt; }
     find_vm() { vm=$(virsh dominfo --domain "$1" | sed -n 's/^UUID: *//p') && [ "$vm" ]; }
     describe() { virsh dumpxml "$vm"; }
+    firewall() { :; }
     state() { virsh domstate --reason "$vm" | sed -E '/saved|migrat/b; s/ \(.*//; s/shut off/stopped/; s/in shutdown/running/'; }
     restarts() {
         local facts

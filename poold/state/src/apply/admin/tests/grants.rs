@@ -55,7 +55,10 @@ fn a_cascade_undoes_what_a_token_granted_and_nothing_else() {
         (&thief, new_user("bob", Role::Admin).into()),
         (&thief, UserCommand::SetUserRole { name: "eve".into(), role: Role::Operator, scope: None }.into()),
         (&thief, UserCommand::SetUserRole { name: "eve".into(), role: Role::Admin, scope: None }.into()),
-        (&thief, UserCommand::RotateUser { name: "kim".into(), key_hash: [3; 32] }.into()),
+        (
+            &thief,
+            UserCommand::RotateUser { name: "kim".into(), key_hash: [3; 32], keeps_access: false }.into(),
+        ),
         (&thief, VolumeCommand::ServeVolume { volume, host: FIRST_HOST, listen }.into()),
         ("user-bob", UserCommand::SetPassword { name: "admin".into(), hash, keep: None }.into()),
         ("user-bob", PoolCommand::CreateToken { secret_hash: [4; 32], ttl_ms: HOUR_MS }.into()),
@@ -119,10 +122,31 @@ fn a_joined_host_stays_listed_and_a_key_that_an_admin_replaced_is_kept() {
     let Ok(Outcome::Token(join)) = made else { panic!("{made:?}") };
     pool.accept(HostCommand::JoinHost(JoinHost { secret_hash, facts: facts(2) }).into());
     for (principal, key) in [(thief.as_str(), 3), ("user-admin", 4)] {
-        let rotate = UserCommand::RotateUser { name: "kim".into(), key_hash: [key; 32] };
+        let rotate = UserCommand::RotateUser { name: "kim".into(), key_hash: [key; 32], keeps_access: false };
         apply_as(&mut pool, principal, rotate).unwrap();
     }
     cascade(&mut pool, leaked);
     assert_eq!(pool.state.grants_of(leaked, pool.now_ms), [Granted::JoinToken(join)]);
     assert_eq!(pool.state.role_of("kim", &[4; 32]), Some(Role::Viewer));
+}
+
+#[test]
+fn a_new_key_ends_the_access_that_the_old_one_created_unless_that_is_kept() {
+    for (level, keeps_access, is_revoked) in [(8, false, true), (8, true, false), (7, false, false)] {
+        let mut pool = Pool::at_level(1, level);
+        pool.accept(new_user("ann", Role::Admin).into());
+        let (planted, thief) = token(&mut pool, "user-ann", "ann", HOUR_MS);
+        let hash = Some(Secret("$argon2id$".to_owned()));
+        apply_as(&mut pool, "user-ann", UserCommand::SetPassword { name: "ann".into(), hash, keep: None })
+            .unwrap();
+        apply_as(&mut pool, &thief, new_user("bob", Role::Admin)).unwrap();
+        let (own, caller) = token(&mut pool, "user-admin", "ann", HOUR_MS);
+        let (unrelated, _) = token(&mut pool, "user-admin", "admin", HOUR_MS);
+        let rotate = UserCommand::RotateUser { name: "ann".into(), key_hash: [3; 32], keeps_access };
+        apply_as(&mut pool, &caller, rotate).unwrap();
+        let remaining = [planted, own, unrelated].map(|token| pool.state.access_tokens.contains(&token));
+        assert_eq!(remaining, [!is_revoked, true, true]);
+        assert_eq!(pool.state.user("ann").unwrap().login.is_none(), is_revoked);
+        assert_eq!(pool.state.grants_of(planted, pool.now_ms), [Granted::User("bob".into())]);
+    }
 }

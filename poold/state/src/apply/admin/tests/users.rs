@@ -30,7 +30,11 @@ fn a_user_is_known_by_its_key_until_it_is_replaced_or_deleted() {
         scope: None,
     }));
     assert_eq!(pool.state.role_of("ann", &KEY), Some(Role::Viewer));
-    pool.accept(Command::User(UserCommand::RotateUser { name: "ann".into(), key_hash: OTHER }));
+    pool.accept(Command::User(UserCommand::RotateUser {
+        name: "ann".into(),
+        key_hash: OTHER,
+        keeps_access: false,
+    }));
     assert_eq!(pool.state.role_of("ann", &KEY), None);
     assert_eq!(pool.state.role_of("ann", &OTHER), Some(Role::Viewer));
     pool.accept(Command::User(UserCommand::DeleteUser { name: "ann".into() }));

@@ -1,1 +1,0 @@
-export{n as ImportIso,t as default}from"./Images-CJIR5IZ.js";
