@@ -47,7 +47,9 @@ pub fn worst_case(state: &PoolState, voters: &[HostId], fail: usize) -> WorstCas
     let cases = sets.into_iter().map(|hosts| simulate_failure(state, voters, hosts));
     // Among equally bad failure cases, keep the first, so that the result is stable.
     cases.fold(WorstCase::default(), |worst, case| {
-        let weight = |case: &WorstCase| (case.unplaced.len(), !case.halted.is_empty(), case.restarts);
+        // A case with halted VMs is reported if no case leaves a VM down.
+        let only_halts = |case: &WorstCase| case.unplaced.is_empty() && !case.halted.is_empty();
+        let weight = |case: &WorstCase| (case.unplaced.len(), only_halts(case), case.restarts);
         if worst.hosts.is_empty() || weight(&case) > weight(&worst) { case } else { worst }
     })
 }
