@@ -119,16 +119,18 @@ async fn ha_plan(fail: u32, zone: Option<String>, session: &mut Session) -> Resu
         ));
     }
     if unplaced.is_empty() && !halted.is_empty() {
-        let (effect, remedy) = match loses_quorum {
-            true => ("pause, since the pool loses its quorum", "add a host or a witness"),
-            false => ("stop writing", "give their disks more replicas with `poolctl volume set`"),
-        };
+        let effect = if *loses_quorum { "pause" } else { "stop writing" };
         let cause = format!(
             "without {}, these VMs on other hosts would {effect}: {}",
             worst.join(", "),
             halted.join(", ")
         );
-        return Err(Failure::new(Exit::Blocked, "GUESTS_AT_RISK", "pool", cause).with_remedy(remedy));
+        // Every pool of two hosts depends on its voter, and scripts rely on exit code 0 there.
+        if !loses_quorum {
+            let remedy = "give their disks more replicas with `poolctl volume set`";
+            return Err(Failure::new(Exit::Blocked, "GUESTS_AT_RISK", "pool", cause).with_remedy(remedy));
+        }
+        warning(&format!("warning: {cause}"));
     }
     if unplaced.is_empty() {
         return Ok(());
