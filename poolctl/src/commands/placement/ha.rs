@@ -119,14 +119,15 @@ async fn ha_plan(fail: u32, zone: Option<String>, session: &mut Session) -> Resu
         ));
     }
     if unplaced.is_empty() && !halted.is_empty() {
-        let effect = if *loses_quorum { "pause" } else { "stop writing" };
+        let stalls = !view.plan.stalled_volumes.is_empty();
+        let effect = if stalls { "stop writing" } else { "pause" };
         let cause = format!(
             "without {}, these VMs on other hosts would {effect}: {}",
             worst.join(", "),
             halted.join(", ")
         );
         // Every pool of two hosts depends on its voter, and scripts rely on exit code 0 there.
-        if !loses_quorum {
+        if stalls {
             let remedy = "give their disks more replicas with `poolctl volume set`";
             return Err(Failure::new(Exit::Blocked, "GUESTS_AT_RISK", "pool", cause).with_remedy(remedy));
         }

@@ -204,11 +204,15 @@ impl PoolService for PoolApi {
                 pool_state::shutdown::stalled_volumes(&state, &hosts),
                 !quorum::survives(&state, &voters, &hosts),
             ),
-            None => (
-                capacity::worst_case(&state, &voters, fail),
-                Vec::new(),
-                capacity::loses_quorum(&state, &voters, fail),
-            ),
+            None => {
+                let worst = capacity::worst_case(&state, &voters, fail);
+                let stalled = worst
+                    .stalled
+                    .iter()
+                    .filter_map(|id| Some(state.volumes.get(id)?.name.as_str()))
+                    .collect();
+                (worst, stalled, capacity::loses_quorum(&state, &voters, fail))
+            }
         };
         let name = |vm: &proto::VmId| state.vms.get(vm).map_or_else(|| vm.to_string(), |vm| vm.name.clone());
         Ok(Response::new(v1::HaPlanResponse {

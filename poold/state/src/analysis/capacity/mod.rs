@@ -11,7 +11,8 @@ use crate::{
     shutdown::would_stall,
     state::{Desired, HaPolicy, Host, PoolState, Vm},
 };
-use types::{HostId, VmId};
+use std::collections::BTreeSet;
+use types::{HostId, VmId, VolumeId};
 
 #[cfg(test)]
 mod tests;
@@ -33,6 +34,8 @@ pub struct WorstCase {
     pub reasons: Vec<String>,
     /// The running VMs on the other hosts that would pause without a quorum, or whose writes would stop.
     pub halted: Vec<VmId>,
+    /// The volumes of those VMs that would accept no writes although the pool keeps its quorum.
+    pub stalled: BTreeSet<VolumeId>,
 }
 
 /// Returns the worst case of `fail` simultaneous host failures. If `voters` is empty, quorum is ignored and only
@@ -47,9 +50,11 @@ pub fn worst_case(state: &PoolState, voters: &[HostId], fail: usize) -> WorstCas
     let cases = sets.into_iter().map(|hosts| simulate_failure(state, voters, hosts));
     // Among equally bad failure cases, keep the first, so that the result is stable.
     cases.fold(WorstCase::default(), |worst, case| {
-        // A case with halted VMs is reported if no case leaves a VM down.
-        let only_halts = |case: &WorstCase| case.unplaced.is_empty() && !case.halted.is_empty();
-        let weight = |case: &WorstCase| (case.unplaced.len(), only_halts(case), case.restarts);
+        // If no case leaves a VM down, stopped writes are the worst, and then a pause without a quorum.
+        let halts = |case: &WorstCase| {
+            case.unplaced.is_empty().then_some((!case.stalled.is_empty(), !case.halted.is_empty()))
+        };
+        let weight = |case: &WorstCase| (case.unplaced.len(), halts(case), case.restarts);
         if worst.hosts.is_empty() || weight(&case) > weight(&worst) { case } else { worst }
     })
 }
@@ -103,17 +108,16 @@ pub fn simulate_failure(state: &PoolState, voters: &[HostId], hosts: Vec<HostId>
     let hit = |vm: &&Vm| vm.placement.is_some_and(|host| hosts.contains(&host));
     let affected: Vec<VmId> = state.vms.values().filter(needs).filter(hit).map(|vm| vm.id).collect();
     let has_quorum = quorum::survives(state, voters, &hosts);
-    let halts = |vm: &&Vm| {
-        let mut volumes = vm.open_volumes().filter_map(|id| state.volumes.get(&id));
-        !has_quorum && vm.ha() == HaPolicy::Restart
-            || volumes.any(|volume| would_stall(state, &hosts, volume))
-    };
-    let survivors = state.vms.values().filter(|vm| vm.is_reported_running() && !hit(vm));
-    let halted = survivors.filter(halts).map(|vm| vm.id).collect();
+    let stalls = |id: &VolumeId| state.volumes.get(id).is_some_and(|it| would_stall(state, &hosts, it));
+    let halts =
+        |vm: &&Vm| !has_quorum && vm.ha() == HaPolicy::Restart || vm.open_volumes().any(|id| stalls(&id));
+    let survivors = || state.vms.values().filter(|vm| vm.is_reported_running() && !hit(vm));
+    let halted = survivors().filter(halts).map(|vm| vm.id).collect();
+    let stalled = survivors().flat_map(Vm::open_volumes).filter(|id| has_quorum && stalls(id)).collect();
     if !has_quorum {
         let reason = "the pool would lose quorum, so it could not restart the VM";
         let reasons = affected.iter().map(|_| reason.to_owned()).collect();
-        return WorstCase { hosts, restarts: affected.len(), unplaced: affected, reasons, halted };
+        return WorstCase { hosts, restarts: affected.len(), unplaced: affected, reasons, halted, stalled };
     }
     for host in &hosts {
         advance(&mut draft, Command::Host(HostCommand::HostLost { host: *host }));
@@ -144,7 +148,7 @@ pub fn simulate_failure(state: &PoolState, voters: &[HostId], hosts: Vec<HostId>
     let restarts = affected.len();
     let down = affected.into_iter().filter_map(|id| why_down(&id).map(|why| (id, why)));
     let (unplaced, reasons) = down.unzip();
-    WorstCase { hosts, restarts, unplaced, reasons, halted }
+    WorstCase { hosts, restarts, unplaced, reasons, halted, stalled }
 }
 
 fn advance(draft: &mut PoolState, command: Command) {

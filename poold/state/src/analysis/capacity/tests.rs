@@ -2,12 +2,12 @@
 
 use super::{combinations, loses_quorum, without_restart, worst_case};
 use crate::{
-    Command,
-    command::{HostCommand, ImageCommand},
+    Command, Outcome,
+    command::{HostCommand, ImageCommand, VolumeCommand},
     fixture::Pool,
     state::{GroupRule, GroupStrength, HaPolicy},
 };
-use types::HostId;
+use types::{ByteCount, HostId};
 
 /// Creates a pool in which every host has the kernel image.
 fn pool(count: usize) -> Pool {
@@ -94,4 +94,23 @@ fn vms_on_the_other_hosts_count_if_they_would_pause() {
     assert_eq!(worst_case(&pool.state, &hosts, 1).halted, []);
     let worst = worst_case(&pool.state, &hosts[..1], 1);
     assert_eq!((worst.hosts, worst.unplaced, worst.halted), (vec![hosts[0]], vec![], vec![web]));
+}
+
+#[test]
+fn stopped_writes_are_worse_than_a_pause_without_a_quorum() {
+    let mut pool = pool(3);
+    let create =
+        VolumeCommand::CreateVolume { name: "one".into(), size: ByteCount(1 << 30), replicas: Some(1) };
+    let Outcome::Volume(disk) = pool.accept(create.into()) else { panic!("no volume") };
+    let holder = pool.state.host_of_store(pool.state.volume(disk).unwrap().replicas[0]);
+    let others: Vec<HostId> = pool.hosts().into_iter().filter(|host| *host != holder).collect();
+    let create = pool.create_vm("web", vec![disk], HaPolicy::Restart);
+    let Outcome::Vm(web) = pool.accept(create) else { panic!("no VM") };
+    pool.start(web, Some(others[0]));
+    pool.runs(web);
+    // The fullest host is tried first, so give the sole voter more memory in use than the holder has.
+    pool.running_vm("other", others[1], HaPolicy::None);
+
+    let worst = worst_case(&pool.state, &others[1..], 1);
+    assert_eq!((worst.hosts, worst.halted, worst.stalled), (vec![holder], vec![web], [disk].into()));
 }

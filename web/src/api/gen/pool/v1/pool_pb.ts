@@ -269,7 +269,8 @@ export type HaPlanResponse = Message<"pool.v1.HaPlanResponse"> & {
   losesQuorum: boolean;
 
   /**
-   * With `fail_zone`, the volumes that would have too few in-sync replicas to accept writes.
+   * The volumes that would have too few in-sync replicas to accept writes. Without `fail_zone`, only those of `halted`, and only if the
+   * pool keeps its quorum without `worst`.
    *
    * @generated from field: repeated string stalled_volumes = 132;
    */
