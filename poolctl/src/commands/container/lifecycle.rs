@@ -147,10 +147,7 @@ async fn boot(names: Vec<String>, if_running: IfRunning, session: &mut Session) 
                 call!(client, VmServiceClient, start, v1::StartVmRequest { meta, vm, ..Default::default() })
                     .await
             }
-            (_, IfRunning::Reboot) => {
-                call!(client, VmServiceClient, reboot, v1::StopVmRequest { meta, vm, ..Default::default() })
-                    .await
-            }
+            (_, IfRunning::Reboot) => power::begin_reboot(vm, false, client).await,
         };
         Ok((found, Some(TaskId(task?.id))))
     };

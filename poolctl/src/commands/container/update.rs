@@ -10,7 +10,10 @@ use super::{
 use crate::{
     cells::printable,
     client::{Client, call, new_meta},
-    commands::vm::container::{is_same_image, settings_of},
+    commands::vm::{
+        container::{is_same_image, settings_of},
+        power::begin_reboot,
+    },
     failure::{Exit, Failure},
     reference,
     session::Session,
@@ -176,8 +179,7 @@ pub async fn run(arguments: UpdateArguments, session: &mut Session) -> Result<()
     } else if vm.host.is_empty() {
         Ok(None)
     } else {
-        let request = v1::StopVmRequest { meta: new_meta(), vm: name.clone(), ..Default::default() };
-        call!(client, VmServiceClient, reboot, request).await.map(Some)
+        begin_reboot(name.clone(), false, client).await.map(Some)
     };
     if task.is_err() && before != after {
         resize(name, &before, client).await?;

@@ -4,7 +4,7 @@
 use super::{console, end_of_task, state_and_host};
 use crate::{
     batch,
-    client::{call, new_meta},
+    client::{Client, call, new_meta},
     failure::{Exit, Failure},
     idempotent::{self, RequestOutcome},
     session::Session,
@@ -171,11 +171,16 @@ pub async fn stop(
 /// Fails if the pool rejects a request or a reboot fails.
 pub async fn reboot(vms: Vec<String>, force: bool, wait: Wait, session: &mut Session) -> Result<(), Failure> {
     let begin = async |session: &mut Session, vm: String| {
-        let request = StopVmRequest { meta: new_meta(), vm, force, ..StopVmRequest::default() };
-        Ok(RequestOutcome::Applied(call!(session.client, VmServiceClient, reboot, request).await?))
+        Ok(RequestOutcome::Applied(begin_reboot(vm, force, &session.client).await?))
     };
     batch::together(session, vms, begin, async |session, done| end(session, done, "rebooting", wait).await)
         .await
+}
+
+/// Starts the task that reboots a VM or container.
+pub(crate) async fn begin_reboot(vm: String, force: bool, client: &Client) -> Result<Task, Failure> {
+    let request = StopVmRequest { meta: new_meta(), vm, force, ..StopVmRequest::default() };
+    call!(client, VmServiceClient, reboot, request).await
 }
 
 /// Pauses VMs.

@@ -9,13 +9,13 @@ use crate::{
             step::{Action, Step},
         },
         container::{pull::Policy, source::Source},
+        vm::power::begin_reboot,
     },
     failure::Failure,
     session::Session,
 };
 use proto::v1::{
     self, container_service_client::ContainerServiceClient, secret_service_client::SecretServiceClient,
-    vm_service_client::VmServiceClient,
 };
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -74,8 +74,7 @@ pub async fn template(wanted: &Settings, session: &Session) -> Result<Option<Str
 /// Starts an update if the step changes a container's settings, or a restart for its secrets.
 pub async fn update(step: &Step, wanted: &Settings, session: &Session) -> Result<Option<v1::Task>, Failure> {
     if step.changed().contains(&SECRETS) {
-        let request = v1::StopVmRequest { meta: new_meta(), vm: step.name.clone(), ..Default::default() };
-        return call!(session.client, VmServiceClient, reboot, request).await.map(Some);
+        return begin_reboot(step.name.clone(), false, &session.client).await.map(Some);
     }
     if !step.changes_container() {
         return Ok(None);

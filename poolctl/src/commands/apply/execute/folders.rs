@@ -2,7 +2,7 @@
 
 use crate::{
     cells::printable,
-    client::{call, new_meta},
+    client::call,
     commands::{
         apply::{
             current::{Current, if_permitted},
@@ -14,6 +14,7 @@ use crate::{
             copy::transfer,
             remote::{Input, PIECE_BYTES},
         },
+        vm::power::begin_reboot,
     },
     failure::{Exit, Failure},
     output::warning,
@@ -92,8 +93,7 @@ pub async fn copy(step: &Step, session: &Session) -> Result<(), Failure> {
     if !has_missed_files {
         return Ok(());
     }
-    let request = v1::StopVmRequest { meta: new_meta(), vm: step.name.clone(), ..Default::default() };
-    let task = call!(session.client, VmServiceClient, reboot, request).await?;
+    let task = begin_reboot(step.name.clone(), false, &session.client).await?;
     let object = format!("vm {}", step.name);
     wait::task(&session.client, TaskId(task.id), &object, &format!("restarting {object}")).await
 }
