@@ -236,7 +236,7 @@ pub fn effects(observations: &[Observation]) -> BTreeMap<String, Effect> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::examples::{acked, at, boot, copy, guest};
+    use super::super::examples::{self, acked, at, boot, copy, guest};
     use super::*;
     use crate::fault::Victim;
 
@@ -293,22 +293,7 @@ mod tests {
     #[test]
     fn a_stall_ends_with_each_acknowledged_write() {
         for (epoch, host) in [(1, "h1"), (2, "h2")] {
-            let owner = |at_ms, acknowledged| {
-                let (copy, isr_version) = (copy(epoch, host), 1);
-                at(
-                    at_ms,
-                    Seen::Owner {
-                        copy,
-                        volume: 5,
-                        epoch,
-                        isr_version,
-                        active: true,
-                        issued: 9,
-                        acknowledged,
-                        durable: 0,
-                    },
-                )
-            };
+            let owner = |at_ms, acknowledged| examples::owner(at_ms, copy(epoch, host), 9, acknowledged);
             assert_eq!(found(&[], 15_000, &[owner(1_100, 1), owner(8_000, 2)]), "");
             assert!(
                 found(&[], 15_000, &[owner(1_100, 1), owner(2_000, 2), owner(8_000, 2)]).contains("14000 ms")

@@ -111,7 +111,7 @@ fn check_objects(observations: &[Observation]) -> Vec<Violation> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::examples::{acked, at, boot, copy, guest};
+    use super::super::examples::{self, acked, at, boot, copy, guest};
     use super::*;
 
     #[test]
@@ -142,23 +142,7 @@ mod tests {
         let (a, b) = (copy(1, "h1"), copy(2, "h2"));
         let refused = |copy| guest(5, copy, 0, GuestLine::Error { text: "disk status=1".to_owned() });
         let counts = |copy| guest(6, copy, 40, GuestLine::Acked { counter: 1, errors: 1 });
-        let owner = |epoch| {
-            let (copy, isr_version) = (copy(epoch, "h2"), 1);
-            let (issued, acknowledged) = (0, 0);
-            at(
-                4,
-                Seen::Owner {
-                    copy,
-                    volume: 5,
-                    epoch,
-                    isr_version,
-                    active: true,
-                    issued,
-                    acknowledged,
-                    durable: 0,
-                },
-            )
-        };
+        let owner = |epoch| examples::owner(4, copy(epoch, "h2"), 0, 0);
         assert_eq!(check(&[owner(2), refused(&a), counts(&a)]), []);
         assert_eq!(check(&[owner(1), refused(&a), counts(&a)]).len(), 2, "nobody has overtaken it");
         assert_eq!(check(&[owner(2), refused(&b)]).len(), 1, "the new owner's own disk");

@@ -84,6 +84,15 @@ mod examples {
         at(at_ms, Seen::Guest { copy: copy.clone(), offset, line })
     }
 
+    /// The active owner of volume 5. The probe guest flushes every eighth write.
+    pub fn owner(at_ms: u64, copy: CopyId, issued: u64, acknowledged: u64) -> Observation {
+        let (epoch, isr_version, durable) = (copy.epoch, 1, acknowledged / 8 * 8);
+        at(
+            at_ms,
+            Seen::Owner { copy, volume: 5, epoch, isr_version, active: true, issued, acknowledged, durable },
+        )
+    }
+
     pub fn boot(disk_counter: u64) -> GuestLine {
         GuestLine::Boot { disk_counter, errors: 0, id: 1 }
     }
