@@ -32,6 +32,9 @@ use proto::v1::{
 };
 use tonic::{Code, Request, Response, Status};
 
+/// A password, as it is named among the credentials that a new key revokes.
+const PASSWORD: &str = "the password";
+
 /// gRPC service `UserService`.
 pub struct UserApi {
     context: NodeContext,
@@ -142,7 +145,7 @@ fn revoked_credentials(name: &str, before: &PoolState, after: &PoolState) -> Vec
         let tokens = tokens.map(|token| {
             format!("{} {}", if token.is_session() { "session" } else { "access token" }, token.id)
         });
-        let password = user.login.is_some().then(|| "the password".to_owned());
+        let password = user.login.is_some().then(|| PASSWORD.to_owned());
         let keys = user.ssh_keys.keys().map(|key| format!("saved SSH key {key}"));
         Vec::from_iter(password.into_iter().chain(tokens).chain(keys))
     };
@@ -194,10 +197,10 @@ impl UserService for UserApi {
         let (_, after) = self.context.change(&principal, meta, command).await?;
         certificates::signed(&self.context.consensus, &name, &pem).await;
         let revoked = revoked_credentials(&name, &state, &after);
-        dry_run::note(
-            &format!("user {name}"),
-            &Vec::from_iter(revoked.iter().map(|it| format!("loses {it}"))),
-        );
+        // A dry run finds the other credentials by comparing the states.
+        if revoked.iter().any(|credential| credential == PASSWORD) {
+            dry_run::note(&format!("user {name}"), &[format!("loses {PASSWORD}")]);
+        }
         Ok(Response::new(UserCertificate { revoked, ..certificate(&after, &name, pem)? }))
     }
 

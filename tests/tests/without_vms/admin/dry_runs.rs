@@ -84,7 +84,7 @@ fn each_dry_run_names_its_consequences_and_changes_nothing() -> Result<()> {
     let key = pool.dir().join("new.toml");
     let rotated =
         pool.poolctl(&words(&format!("user rotate ann --out {} --dry-run", key.display())))?.ok()?;
-    ensure!(rotated.stdout.contains("loses access token") && !key.exists(), "{rotated:?}");
+    ensure!(rotated.stdout.matches("access token").count() == 1 && !key.exists(), "{rotated:?}");
 
     // A dry run has no more rights than its caller.
     for line in ["vm delete web --dry-run", "user delete admin --dry-run"] {
