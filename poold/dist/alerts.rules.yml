@@ -40,7 +40,7 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: 'a VM should run and does not, is paused for lack of disk space, has lost its network, is an unhealthy container, or crashes or reboots repeatedly'
+          summary: 'a VM should run and does not, is paused for lack of disk space, has lost its network, waits for a migration''s target, is an unhealthy container, or crashes or reboots repeatedly'
           description: '`poolctl vm explain NAME` names the reason'
       - alert: PoolVolumeDown
         expr: 'max by (alert) (pool_alerts{alert="volume-down"}) > 0'
@@ -298,3 +298,19 @@ groups:
         annotations:
           summary: 'Volumes that should have several replicas write to only one.'
           description: 'Bring back the host or disk that `poolctl volume health` names, or add one.'
+      - alert: PoolHostUnfenced
+        expr: 'max by (alert) (pool_alerts{alert="host-unfenced"}) > 0'
+        for: 0s
+        labels:
+          severity: critical
+        annotations:
+          summary: 'HA is armed, but a host''s VMs would not restart if it failed, because a process there does not follow its lease.'
+          description: 'The host''s log names the VM or router. Restart that VM with `poolctl vm reboot --force`, or move that router.'
+      - alert: PoolHostSilent
+        expr: 'max by (alert) (pool_alerts{alert="host-silent"}) > 0'
+        for: 0s
+        labels:
+          severity: critical
+        annotations:
+          summary: 'A host has stopped responding, and a recovery time above 30 s delays the restart of its VMs.'
+          description: 'Bring the host back, or wait until it is declared down.'

@@ -32,6 +32,8 @@ pub enum Feature {
     RevokingRotation,
     /// A template that is made from a VM is hidden from other teams until it is shared.
     PrivateTemplates,
+    /// The pool tells a silent daemon from a dead host: in placement, post-copy, `host confirm-dead` and alerts.
+    SilentHosts,
 }
 
 impl Feature {
@@ -49,7 +51,8 @@ impl Feature {
             | Self::FaithfulCopies
             | Self::CheckedPrivateSubnets
             | Self::RevokingRotation
-            | Self::PrivateTemplates => 8,
+            | Self::PrivateTemplates
+            | Self::SilentHosts => 8,
         }
     }
 }

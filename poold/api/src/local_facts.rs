@@ -127,8 +127,10 @@ impl LocalFacts {
     #[must_use]
     pub fn now(&self) -> AgentFacts {
         let (mut open, mut guests) = (Vec::new(), Vec::new());
+        let mut has_fenced_guests = false;
         for process in self.supervisor.processes() {
             let Some(status) = process.status else { continue };
+            has_fenced_guests |= process.key.subject.vm().is_some() && status.fenced_revision > Some(0);
             open.extend(status.volumes.into_iter().filter(|volume| is_open(&volume.state)));
             if let Subject::Vm(vm) = process.key.subject
                 && !status.nics.is_empty()
@@ -160,6 +162,7 @@ impl LocalFacts {
             open,
             progress: self.context.progress.now(),
             guests,
+            has_fenced_guests,
         }
     }
 

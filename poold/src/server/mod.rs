@@ -175,7 +175,7 @@ pub fn spawn(options: ServerOptions, shutdown: CancellationToken) -> Result<Runn
                 .max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX)
                 .max_encoding_message_size(GRPC_MESSAGE_BYTES_MAX),
         )
-        .add_service(PoolServiceServer::new(PoolApi::new(options.consensus.clone())))
+        .add_service(PoolServiceServer::new(PoolApi::new(options.consensus.clone(), options.agents.clone())))
         .add_service(HostServiceServer::new(HostApi::new(
             options.consensus.clone(),
             options.leader,

@@ -145,7 +145,7 @@ pub enum HostCommand {
     ///
     /// VMs without automatic restart (`--ha none`) need this confirmation, followed by `vm start`. Make sure that the
     /// host is powered off; otherwise such a VM could run twice. If the host failed while HA was disarmed, all of its
-    /// VMs need it.
+    /// VMs need it. The pool refuses it while another guest shows that the host is alive.
     ConfirmDead {
         /// Full name or ID of each host
         #[arg(required = true, value_name = "HOST", value_parser = reference::name)]

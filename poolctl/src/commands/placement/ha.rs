@@ -15,6 +15,10 @@ use proto::v1::{
 };
 use proto::v1::{HostChangeRequest, HostRef, host_service_client::HostServiceClient};
 use serde::Serialize;
+use std::time::Duration;
+
+/// Time limit of `ha arm` and `ha disarm`. The pool waits up to 10 s for its hosts to follow.
+const ARM_LIMIT: Duration = Duration::from_secs(20);
 
 /// `poolctl ha …`
 #[derive(Debug, Subcommand)]
@@ -86,7 +90,7 @@ async fn recover(host: String, session: &mut Session) -> Result<(), Failure> {
 
 async fn arm(mode: &str, session: &Session) -> Result<Pool, Failure> {
     let request = HaArmRequest { meta: new_meta(), mode: mode.to_owned() };
-    call!(session.client, PoolServiceClient, ha_arm, request).await
+    call!(session.client, PoolServiceClient, ha_arm, request, within ARM_LIMIT).await
 }
 
 async fn ha_plan(fail: u32, zone: Option<String>, session: &mut Session) -> Result<(), Failure> {

@@ -1,5 +1,6 @@
 //! API for the pool, its users, their sessions and certificates.
 
+mod arming;
 mod grants;
 mod logins;
 pub mod oidc;

@@ -1,6 +1,7 @@
 //! The gRPC service `PoolService`: pool status and settings, high availability, load balancing, backup and CA rotation.
 
-use crate::{certificates, views};
+use super::arming;
+use crate::{agent::Agents, certificates, views};
 use pool_state::command::{Govern, NewCa, PoolChange, PoolCommand};
 use pool_state::{Command, Outcome, PoolState, balance, capacity, quorum};
 use pool_state::{
@@ -22,12 +23,13 @@ use tonic::{Code, Request, Response, Status};
 /// gRPC service `PoolService`.
 pub struct PoolApi {
     consensus: Consensus,
+    agents: Option<Agents>,
 }
 
 impl PoolApi {
     #[must_use]
-    pub fn new(consensus: Consensus) -> Self {
-        Self { consensus }
+    pub fn new(consensus: Consensus, agents: Option<Agents>) -> Self {
+        Self { consensus, agents }
     }
 
     fn pool(&self, state: &PoolState) -> v1::Pool {
@@ -176,6 +178,9 @@ impl PoolService for PoolApi {
             }
         };
         let (_, state) = self.change(&principal, request.meta.as_ref(), command).await?;
+        if !poold_core::dry_run::is_running() {
+            arming::await_hosts(&self.consensus, self.agents.as_ref()).await?;
+        }
         Ok(Response::new(self.pool(&state)))
     }
 

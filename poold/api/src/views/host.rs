@@ -122,6 +122,7 @@ fn problem(state: &PoolState, host: &Host) -> String {
         .filter(|_| !host.is_witness())
         .into_iter()
         .chain(impairments)
+        .chain(state.lease_problem(host))
         .collect::<Vec<_>>()
         .join("; ")
 }

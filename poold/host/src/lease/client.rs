@@ -25,11 +25,19 @@ const RENEWALS_MAX: usize = 16;
 #[derive(Clone, Default)]
 pub struct LeaseClient {
     lease: watch::Sender<Lease>,
+    /// Whether no other machine can still run this host's guests.
+    is_sole_machine: watch::Sender<bool>,
     /// For each router, the revision of the state that its gate follows.
     routers: watch::Sender<std::collections::BTreeMap<proto::NetworkId, u64>>,
 }
 
 impl LeaseClient {
+    /// Waits until this machine may start the host's guests and routers, and report that they have ended.
+    pub(crate) async fn await_sole_machine(&self) {
+        // The wait can't fail, because `self` has the sender.
+        let _ = self.is_sole_machine.subscribe().wait_for(|is_sole| *is_sole).await;
+    }
+
     pub(crate) fn deadline_ns(&self) -> u64 {
         self.lease.borrow().deadline_ns
     }
@@ -76,7 +84,7 @@ pub async fn run_client(
     tokio::join!(
         renew_task(&context, &supervisor, &leader, &client, &boot_id),
         pass_task(&context, &supervisor, &client),
-        fencing::run(&context, &supervisor, client.lease.subscribe(), client.routers.subscribe())
+        fencing::run(&context, &supervisor, &client.lease, client.routers.subscribe())
     );
 }
 
@@ -91,6 +99,7 @@ async fn renew_task(
     if context.shutdown.run_until_cancelled(super::machine::await_fencing(context)).await.is_none() {
         return;
     }
+    client.is_sole_machine.send_replace(true);
     let mut lease = HostLease::new(&timing);
     let mut ticks = PollTimer::every(Duration::from_millis(timing.lease_renew_ms));
     let (answers, mut answered) = mpsc::channel(RENEWALS_MAX);

@@ -1,7 +1,7 @@
 //! Tells a reboot from a data directory that was moved or copied to another machine.
 //!
 //! After a reboot, the host's old VM processes are gone, so it takes a lease and restarts them at once. On another
-//! machine, they may still run under the last lease.
+//! machine, they may still run: under the last lease, or without one until an operator confirms that the first machine is off.
 
 use pool_state::PoolState;
 use poold_core::{context::NodeContext, identity::write_private};
@@ -13,7 +13,7 @@ const FILE: &str = "machine";
 /// A copy of the whole system disk differs only in the first, which not every machine has.
 const SOURCES: [&str; 2] = ["/sys/class/dmi/id/product_uuid", "/etc/machine-id"];
 
-/// Waits until no process on another machine holds a lease of this host.
+/// Waits until no guest or router of this host can run on another machine.
 pub async fn await_fencing(context: &NodeContext) {
     let ids = SOURCES.map(|path| fs::read(path).unwrap_or_default()).concat();
     let (path, own, host) = (context.data_dir.join(FILE), blake3::hash(&ids).to_hex(), context.host);
@@ -22,11 +22,13 @@ pub async fn await_fencing(context: &NodeContext) {
         Ok(last) if last == own.as_bytes() => return,
         Ok(_) => {
             tracing::warn!(
-                "the data directory was last used on another machine; waiting for the recovery time"
+                "the data directory was last used on another machine; waiting for the recovery time, and for `poolctl host \
+                 confirm-dead` if guests without a lease may still run there"
             );
             let is_fenced = |state: &PoolState| {
                 state.hosts.get(&host).is_none_or(|it| !it.is_up())
                     && state.unmanaged_vms(host).next().is_none()
+                    && !state.may_run_without_lease(host)
             };
             if !context.caught_up().await || states.wait_for(|state| is_fenced(state)).await.is_err() {
                 return std::future::pending().await;

@@ -64,7 +64,8 @@ const PASS_INTERVAL: Duration = Duration::from_secs(1);
 /// Runs the reconciler until the node stops. Processes keep running afterwards.
 pub async fn run(executor: Arc<Executor>) {
     let context = executor.context().clone();
-    if !context.caught_up().await {
+    let is_sole_machine = context.shutdown.run_until_cancelled(executor.lease.await_sole_machine()).await;
+    if is_sole_machine.is_none() || !context.caught_up().await {
         return;
     }
     tokio::spawn(executor.clone().offer_handovers());

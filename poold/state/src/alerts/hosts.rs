@@ -4,6 +4,7 @@
 use super::Condition;
 use crate::state::EventCause;
 use crate::{
+    features::Feature,
     plural::listed,
     state::{AlertKind, HaPolicy, Host, HostMaintenance, Impairment, PoolState},
 };
@@ -66,6 +67,18 @@ pub(super) fn of_unmanaged(state: &PoolState, host: &Host) -> Option<Condition> 
     let message = format!("its daemon does not respond; still running: {}", listed(&names));
     (!names.is_empty())
         .then(|| Condition::new(AlertKind::HostUnmanaged, host.id, format!("host {}", host.name), message))
+}
+
+/// Returns the condition of a host that is up, but is silent or not fenced.
+pub(super) fn of_lease(state: &PoolState, host: &Host) -> Option<Condition> {
+    let problem = state.lease_problem(host).filter(|_| state.has_feature(Feature::SilentHosts))?;
+    let kind = if state.is_responsive(host.id) { AlertKind::HostUnfenced } else { AlertKind::HostSilent };
+    // With a short recovery time, the host is declared down before its silence would be raised.
+    let is_covered = kind == AlertKind::HostSilent
+        && (state.settings.timing.host_lost_ms <= kind.rule().after_s * 1000
+            || host.duty == HostMaintenance::Maintenance
+            || state.unmanaged_vms(host.id).next().is_some());
+    (!is_covered).then(|| Condition::new(kind, host.id, format!("host {}", host.name), problem))
 }
 
 pub(super) fn of_links(state: &PoolState) -> impl Iterator<Item = Condition> {

@@ -138,6 +138,7 @@ fn of_hosts(state: &PoolState, view: &AlertView) -> Vec<Condition> {
     found.extend(hosts::of_impairments(state));
     found.extend(hosts::of_links(state));
     found.extend(state.members().filter_map(|host| hosts::of_unmanaged(state, host)));
+    found.extend(state.members().filter_map(|host| hosts::of_lease(state, host)));
     let pool = format!("pool {}", state.settings.name);
     if state.settings.ha_braked {
         let message = "recovery is on hold, since more than half of the hosts disappeared at once";
@@ -166,7 +167,9 @@ fn of_hosts(state: &PoolState, view: &AlertView) -> Vec<Condition> {
 
 fn of_vm(state: &PoolState, vm: &Vm, now_ms: u64) -> Option<Condition> {
     let host = vm.placement.and_then(|host| state.hosts.get(&host));
-    let is_covered = host.is_some_and(|host| !host.is_up());
+    if host.is_some_and(|host| !host.is_up()) {
+        return None;
+    }
     let word = state.vm_state(vm);
     let problem = explain::problem(state, vm, now_ms);
     // A VM that the pool has given up on has no host and is no longer desired to run; its `problem` gives the reason.
@@ -175,13 +178,14 @@ fn of_vm(state: &PoolState, vm: &Vm, now_ms: u64) -> Option<Condition> {
         VmState::Starting | VmState::Recovering => vm.desired != Desired::Stopped,
         // A running VM counts as down if it has a problem, such as waiting for disk space or crashing after each boot.
         VmState::Running | VmState::Paused => vm.desired == Desired::Running && problem.is_some(),
+        VmState::Migrating | VmState::Stopping => state.lost_target(vm).is_some(),
         _ => false,
     };
     let message = match &problem {
         Some(problem) => format!("the VM is {}: {problem}", word.as_str()),
         None => format!("the VM is {}", word.as_str()),
     };
-    (is_down && !is_covered && !state.temporary_vms.contains(&vm.id))
+    (is_down && !state.temporary_vms.contains(&vm.id))
         .then(|| Condition::new(AlertKind::VmDown, vm.id, format!("vm {}", vm.name), message))
 }
 

@@ -50,7 +50,7 @@ const fn rule(
 use Severity::{Critical, Warning};
 
 /// All alert rules, in the order of the [`AlertKind`] variants.
-pub const RULES: [Rule; 37] = [
+pub const RULES: [Rule; 39] = [
     rule(
         AlertKind::NoQuorum,
         "no-quorum",
@@ -83,7 +83,7 @@ pub const RULES: [Rule; 37] = [
         AlertKind::VmDown,
         "vm-down",
         (Critical, 120),
-        "a VM should run and does not, is paused for lack of disk space, has lost its network, is an unhealthy container, or crashes or reboots repeatedly",
+        "a VM should run and does not, is paused for lack of disk space, has lost its network, waits for a migration's target, is an unhealthy container, or crashes or reboots repeatedly",
         "`poolctl vm explain NAME` names the reason",
     ),
     rule(
@@ -309,6 +309,20 @@ pub const RULES: [Rule; 37] = [
         (Critical, 60),
         "Volumes that should have several replicas write to only one.",
         "Bring back the host or disk that `poolctl volume health` names, or add one.",
+    ),
+    rule(
+        AlertKind::HostUnfenced,
+        "host-unfenced",
+        (Critical, 60),
+        "HA is armed, but a host's VMs would not restart if it failed, because a process there does not follow its lease.",
+        "The host's log names the VM or router. Restart that VM with `poolctl vm reboot --force`, or move that router.",
+    ),
+    rule(
+        AlertKind::HostSilent,
+        "host-silent",
+        (Critical, 30),
+        "A host has stopped responding, and a recovery time above 30 s delays the restart of its VMs.",
+        "Bring the host back, or wait until it is declared down.",
     ),
 ];
 

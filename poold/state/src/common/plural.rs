@@ -22,7 +22,8 @@ pub fn counted<N: PartialEq + From<u8> + Copy + Display>(count: N, noun: &str) -
 const NAMES_MAX: usize = 5;
 
 /// Returns a list of names for a message.
-pub(crate) fn listed(names: &[impl std::borrow::Borrow<str>]) -> String {
+#[must_use]
+pub fn listed(names: &[impl std::borrow::Borrow<str>]) -> String {
     match names.split_at_checked(NAMES_MAX) {
         Some((first, rest @ [_, ..])) => format!("{} and {} more", first.join(", "), rest.len()),
         _ => names.join(", "),

@@ -153,7 +153,7 @@ impl Draft {
     }
 
     /// Ends migrations whose source daemon makes no progress although its host is alive, for example because its log is
-    /// full. The steps expected of the source take only milliseconds, so a shorter timeout is used
+    /// full, and those whose target is silent. The steps expected of the source take only milliseconds, so a shorter timeout is used
     /// instead of the migration step timeout.
     fn end_stalled_migrations(&mut self) {
         let timing = self.state.settings.timing;
@@ -173,8 +173,11 @@ impl Draft {
             // host reports when it ends.
             let may_end = migration.is_committed() && !migration.options.policy.is_post_copy();
             let arrived = vm.filter(|vm| may_end && vm.is_reported_running());
-            if waits_for_source && stalled(entered_ms) {
-                let host = self.state.host_name(migration.source);
+            let waits_for_target =
+                migration.phase == MigrationPhase::Intent && !self.state.is_responsive(migration.target);
+            if (waits_for_source || waits_for_target) && stalled(entered_ms) {
+                let host =
+                    self.state.host_name(if waits_for_source { migration.source } else { migration.target });
                 let reason =
                     format!("host {host} makes no progress with the migration; check its disk and its log");
                 ends.push(Command::Migration(MigrationCommand::MigrationAbort { migration: id, reason }));

@@ -10,7 +10,7 @@ use super::{
 };
 use crate::{
     command::{Command, MigrationCommand},
-    state::{AbortProof, Desired, Migration, MigrationPhase, Vm},
+    state::{AbortProof, Desired, Host, Migration, MigrationPhase, Vm},
     workload::Workload,
 };
 use types::{
@@ -225,16 +225,28 @@ impl HostReconciler<'_> {
             .then_some(Command::Migration(MigrationCommand::MigrationReclaim { migration: migration.id }))
     }
 
+    fn has_source(&self, migration: &Migration) -> bool {
+        self.state.hosts.get(&migration.source).is_some_and(Host::is_up)
+    }
+
+    /// Returns the report that a post-copy guest has all its pages, if the source's daemon can't make it.
+    pub(super) fn filled(&self, vm: &Vm, process: &ObservedProcess) -> Option<HostAction> {
+        let migration = self.state.filling_migration(vm).filter(|it| !self.has_source(it))?.id;
+        let has_all = process.target_phase() == Some(TargetPhase::Resumed);
+        has_all.then(|| report(MigrationCommand::MigrationDone { migration, record: None }))
+    }
+
     /// Returns the reason why a post-copy guest on this host can never get its remaining memory, or `None` while it
     /// still can.
     pub(super) fn memory_lost(&self, process: &ObservedProcess) -> Option<String> {
         let Some(ObservedMigration::Target { migration, phase, error }) = &process.migration else {
             return None;
         };
-        let is_over = !self.state.migrations.get(migration).is_some_and(Migration::is_running);
+        let migration = self.state.migrations.get(migration).filter(|it| it.is_running());
+        let is_over = migration.is_none_or(|it| self.state.is_filling(it) && !self.has_source(it));
         match phase {
-            // Treat missing pages as lost only after the migration has ended. Until then the source process stays
-            // alive, however long post-copy takes.
+            // Treat missing pages as lost only after the migration has ended or its source host is down. Until then the
+            // source process stays alive, however long post-copy takes.
             TargetPhase::Starved if is_over => {
                 Some("the source of its migration ended before all of its memory was transferred".to_owned())
             }

@@ -72,6 +72,7 @@ impl HostReconciler<'_> {
         if let WorkloadKind::Vm(vm) = workload.kind
             && workload.is_reported
         {
+            actions.extend(self.filled(vm, process));
             actions.extend(reports::short_of_space(vm, process).map(HostAction::from));
             actions.extend(reports::seed_read(vm, process).map(HostAction::from));
             actions.extend(reports::stays_frozen(vm, process).map(HostAction::from));

@@ -94,6 +94,11 @@ pub enum ClusterRejection {
     /// No VM starts between `pool shutdown` and the next power-on.
     #[error("the pool is shut down")]
     PoolShutDown,
+    /// A host can't be confirmed dead, because a VM there holds a guest lease.
+    #[error(
+        "host {host} is not off: vm {vm} still renews its lease there, and VMs without one would run twice"
+    )]
+    HostAlive { host: String, vm: String },
 }
 
 impl ClusterRejection {
@@ -116,6 +121,7 @@ impl ClusterRejection {
             Self::PoolShutDown => "POOL_SHUT_DOWN",
             Self::BadLink { .. } => "BAD_LINK",
             Self::HostUnmanaged { .. } => "HOST_UNMANAGED",
+            Self::HostAlive { .. } => "HOST_ALIVE",
         }
     }
 
@@ -141,7 +147,7 @@ impl ClusterRejection {
             Self::IsDefault => "cluster default".into(),
             Self::PoolShutDown => "pool".into(),
             Self::BadLink { link, .. } => format!("link {link}"),
-            Self::HostUnmanaged { host, .. } => format!("host {host}"),
+            Self::HostUnmanaged { host, .. } | Self::HostAlive { host, .. } => format!("host {host}"),
             Self::CpuUnknown { host }
             | Self::CpuLacks { host, .. }
             | Self::CpuDiffers { host, .. }
@@ -187,6 +193,9 @@ impl ClusterRejection {
             Self::BadLink { .. } => "`poolctl host link list` shows the links and their addresses".into(),
             Self::HostUnmanaged { host, .. } => {
                 format!("start poold there, or run `poolctl ha recover {host}`")
+            }
+            Self::HostAlive { .. } => {
+                "start poold there, or power the host off and repeat this after the recovery time".into()
             }
             Self::EmptyLabel { label } => format!("to remove the label, write `{label}-`"),
             Self::JoinedLabels { .. } => "separate labels with spaces: `zone=a rack=b`".into(),

@@ -255,7 +255,7 @@ pub enum Rejection {
         actual: Epoch,
     },
     /// A VM without HA needs no lease, so it may still be running on its unreachable host.
-    #[error("automatic restart is disabled for vm {vm}, so it may still run on the lost host {host}")]
+    #[error("vm {vm} may still run on the lost host {host}, where no lease stops it")]
     MayStillRun { vm: String, host: String },
     /// The VM has automatic restart disabled, so the pool does not recover it.
     #[error("automatic restart is disabled for vm {vm}")]

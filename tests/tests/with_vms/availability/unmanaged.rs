@@ -88,15 +88,23 @@ fn the_recovery_time_changes_while_a_host_is_away_and_a_rebooted_host_is_not_wai
 }
 
 #[test]
-fn a_data_directory_from_another_machine_waits_for_the_recovery_time() -> Result<()> {
+fn a_data_directory_from_another_machine_waits_until_no_guest_can_run_on_the_first() -> Result<()> {
     let _turn = in_turn();
     let pool = builder().hosts(1).timing(tests::Timing::Fast).start()?;
     let (host, record) = (pool.host(0), pool.host(0).data_dir().join("machine"));
     let own = tests::wait_until(PATIENCE, "the machine is recorded", || Ok(Some(std::fs::read(&record)?)))?;
+    pool.import_probe()?;
+    pool.run("vm create web --vcpus 1 --memory 32MiB --kernel probe --cmdline wss=260K,rate=260K")?;
+    pool.start_vm("web", None)?;
+    wait_output(&pool, "event list", "run without a lease", true)?;
     host.kill9_host()?;
     std::fs::write(&record, "another")?;
     host.start_daemon()?;
+    wait_output(&pool, "vm list", "host confirm-dead h1", true)?;
+    assert!(host.vm_processes().is_empty());
+    pool.run("host confirm-dead h1")?;
     wait_output(&pool, "event list", "renews its lease again", true)?;
+    wait_for(PATIENCE, "the VM boots", || Ok(!host.vm_processes().is_empty()))?;
     wait_output(&pool, "pool status", r#""ha_braked":false"#, true)?;
     wait_for(PATIENCE, "the new machine is recorded", || Ok(std::fs::read(&record)? == own))
 }

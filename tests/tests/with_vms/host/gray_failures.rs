@@ -187,6 +187,11 @@ fn a_guest_of_a_disarmed_pool_outlives_its_daemon_and_is_recovered_only_once_it_
     let host = pool.host_besides(&[pool.leader()?.name()])?;
     pool.run("ha disarm")?;
     let process = start_unfenced(&pool, host.name(), "--ha restart")?;
+    for (command, is_fenced) in [("ha arm", true), ("ha disarm", false)] {
+        pool.run(command)?;
+        let revision = machine::connect(&process)?.status()?.fenced_revision;
+        assert_eq!(revision > Some(0), is_fenced, "`{command}` has returned");
+    }
     host.kill9_daemon()?;
     pool.wait_host_state(host.name(), "lost", PATIENCE)?;
     pool.run("ha arm")?;

@@ -144,6 +144,12 @@ impl Instance {
         Ok(())
     }
 
+    /// Returns whether the router passes no frame after the host's lease. One that could not be set up has no ports.
+    pub fn is_fenced(&self) -> bool {
+        matches!(self.gate, Some(Gate::Closed | Gate::Until(_)))
+            || [INSIDE, EXIT].iter().all(|interface| link_index(&self.port(interface)).is_err())
+    }
+
     /// Tells the bridges and switches where the router is.
     pub fn announce(&self, topology: &Topology) -> io::Result<()> {
         self.namespace.enter(|| {

@@ -94,6 +94,7 @@ fn renewal_interval(state: &PoolState) -> Duration {
 
 impl RouterTask {
     async fn run(mut self) {
+        self.lease.await_sole_machine().await;
         let (mut states, me) = (self.context.consensus.watch(), Some(self.context.host));
         loop {
             let state = states.borrow_and_update().clone();
@@ -113,6 +114,9 @@ impl RouterTask {
             };
             if let Err(error) = result {
                 tracing::warn!(network = %self.id, %error, "can't prepare or stop a router");
+            }
+            if self.with_instance(|it| Ok(it.is_fenced())).await.is_ok_and(|is_fenced| is_fenced) {
+                self.lease.note_router(self.id, Some(state.revision));
             }
             let pause = if self.is_announcing() { ANNOUNCE_INTERVAL } else { renewal_interval(&state) };
             let _ = tokio::join!(sleep(PASS_INTERVAL_MIN), timeout(pause, states.changed()));
@@ -213,9 +217,6 @@ impl RouterTask {
                 if is_due || !is_leased { it.set_gate(gate).map(|()| was_open) } else { Ok(true) }
             })
             .await;
-        if self.with_instance(|it| Ok(matches!(it.gate, Some(Gate::Closed | Gate::Until(_))))).await? {
-            self.lease.note_router(self.id, Some(state.revision));
-        }
         self.progress.renewed = is_due.then(Instant::now).or(self.progress.renewed);
         self.progress.opened = (!was_open?).then(Instant::now).or(self.progress.opened);
         Ok(gate)

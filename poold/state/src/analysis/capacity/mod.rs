@@ -102,7 +102,10 @@ pub fn simulate_failure(state: &PoolState, voters: &[HostId], hosts: Vec<HostId>
     let mut draft = state.clone();
     draft.settings.ha_braked = false;
     draft.settings.ha_disarmed = false;
-    draft.unfenced = crate::state::Table::default();
+    // The plan assumes that recovery is on, but a host that has not followed that setting has no protection.
+    for host in state.unfenced.keys().filter(|host| !state.lacks_fencing(**host)) {
+        draft.unfenced.remove(host);
+    }
     draft.guest_leases = crate::state::Table::default();
     let needs = |vm: &&Vm| vm.ha() == HaPolicy::Restart && vm.desired != Desired::Stopped;
     let hit = |vm: &&Vm| vm.placement.is_some_and(|host| hosts.contains(&host));
@@ -140,6 +143,9 @@ pub fn simulate_failure(state: &PoolState, voters: &[HostId], hosts: Vec<HostId>
         let is_placed = host.is_some_and(Host::is_up);
         let missing = || draft.unreachable_boot_data(vm).map(|obstacle| obstacle.to_string());
         let no_place = || match draft.host_for(vm) {
+            _ if vm.placement.is_some_and(|host| draft.unfenced.contains(&host)) => {
+                "its host is not fenced yet, so it would wait for `poolctl host confirm-dead`".to_owned()
+            }
             Err(obstacle) => obstacle.to_string(),
             Ok(_) => "it would not be restarted".to_owned(),
         };

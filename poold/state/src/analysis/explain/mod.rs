@@ -4,14 +4,15 @@ use crate::{
     apply::{PlacementPurpose, unready_networks},
     limits::RESTART_STABLE_MS,
     state::{
-        ContainerHealth, ContainerPhase, Desired, GroupStrength, HaPolicy, HostState, NetworkFault,
-        PoolState, StartCause, Vm,
+        ContainerHealth, ContainerPhase, Desired, GroupStrength, HostState, NetworkFault, PoolState,
+        StartCause, Vm,
     },
 };
 use std::cmp::Reverse;
 use types::HostId;
 
 pub mod firewall;
+mod hosts;
 mod owners;
 mod placement;
 mod task;
@@ -78,8 +79,8 @@ pub fn problem(state: &PoolState, vm: &Vm, now_ms: u64) -> Option<String> {
         let other = state.start_order_blocker(vm, now_ms)?;
         Some(format!("it waits for vm {}, by the start order of their group", other.name))
     };
-    vm.problem
-        .clone()
+    hosts::wait(state, vm)
+        .or_else(|| vm.problem.clone())
         .or_else(|| without_space(state, vm))
         .or_else(|| without_network(state, vm))
         .or_else(has_failed)
@@ -137,7 +138,7 @@ fn without_network(state: &PoolState, vm: &Vm) -> Option<String> {
 
 fn reasons(state: &PoolState, vm: &Vm) -> Vec<String> {
     let mut reasons = Vec::new();
-    reasons.extend(vm.problem.clone());
+    reasons.extend(hosts::wait(state, vm).or_else(|| vm.problem.clone()));
     reasons.extend(without_space(state, vm));
     reasons.extend(without_network(state, vm));
     match vm.placement.and_then(|host| state.hosts.get(&host)) {
@@ -149,9 +150,7 @@ fn reasons(state: &PoolState, vm: &Vm) -> Vec<String> {
         }
         None if vm.desired == Desired::Stopped => reasons.push("it is stopped".to_owned()),
         None => reasons.push("it has no host".to_owned()),
-        Some(host) if host.state == HostState::Lost => {
-            reasons.extend(why_not_recovered(state, vm, &host.name))
-        }
+        Some(host) if host.state == HostState::Lost => reasons.extend(hosts::unmanaged(state, vm, host)),
         Some(host) if state.is_stranded(vm) => {
             let problem = state.why_stranded(vm).unwrap_or_default();
             reasons
@@ -193,34 +192,6 @@ fn reasons(state: &PoolState, vm: &Vm) -> Vec<String> {
                 format!("its host violates the rule of group {group}; `poolctl balance run` migrates it")
             }));
         }
-    }
-    reasons
-}
-
-fn why_not_recovered(state: &PoolState, vm: &Vm, host: &str) -> Vec<String> {
-    if let Some(lease) = state.guest_lease(vm) {
-        return vec![match lease.is_revoked {
-            true => format!("it restarts elsewhere when its lease on host {host} has expired"),
-            false => {
-                format!("it runs unmanaged: start poold on host {host}, or run `poolctl ha recover {host}`")
-            }
-        }];
-    }
-    let mut reasons = vec![format!("its host {host} is down")];
-    if vm.ha() == HaPolicy::None {
-        reasons.push(format!(
-            "automatic restart is disabled for it: wait for the host, or run `poolctl host confirm-dead {host}` and start it elsewhere"
-        ));
-    } else if state.settings.ha_braked {
-        reasons.push("recovery is on hold: check the hosts, then run `poolctl ha resume`".to_owned());
-    } else if state.settings.ha_disarmed {
-        reasons.push("recovery is disabled: enable it with `poolctl ha arm`".to_owned());
-    } else if vm.placement.is_some_and(|host| state.unfenced.contains(&host)) {
-        reasons.push(format!(
-            "it may still run there, because recovery was off: make sure that the host is off, then run `poolctl host confirm-dead {host}`"
-        ));
-    } else if state.host_for(vm).is_err() {
-        reasons.push("no other host can run it".to_owned());
     }
     reasons
 }

@@ -11,11 +11,30 @@ use crate::{outcome::Outcome, rejection::Rejection};
 use types::HostId;
 
 impl PoolState {
+    /// Returns whether other hosts are meant to restart the guests of `host`.
+    fn recovers_guests_of(&self, host: HostId) -> bool {
+        !self.settings.ha_disarmed && self.members().any(|other| other.id != host && !other.is_witness())
+    }
+
+    /// Returns whether the failure of `host` would restart no VM, although recovery is on.
+    #[must_use]
+    pub fn lacks_fencing(&self, host: HostId) -> bool {
+        self.unfenced.contains(&host) && self.recovers_guests_of(host)
+    }
+
+    /// Returns whether `host` may have a guest or router that outlives its lease. Only the operator can tell that those have ended.
+    #[must_use]
+    pub fn may_run_without_lease(&self, host: HostId) -> bool {
+        let needs_no_lease = |vm: &Vm| vm.is_lease_exempt() || self.unfenced.contains(&host);
+        let incoming = self.running_migrations().filter(|it| it.target == host && it.is_armed());
+        self.vms_on(host).chain(incoming.filter_map(|it| self.vms.get(&it.vm))).any(needs_no_lease)
+            || self.unfenced.contains(&host) && self.routers_on(host).next().is_some()
+    }
+
     /// Returns whether `UpdateFencing` would change anything for `host`.
     #[must_use]
     pub fn is_fencing_outdated(&self, host: HostId) -> bool {
-        let is_alone = self.members().all(|other| other.id == host || other.is_witness());
-        let recovers = !self.settings.ha_disarmed && !is_alone;
+        let recovers = self.recovers_guests_of(host);
         match self.unfenced.get(&host) {
             Some(Unfenced::Active) => recovers,
             _ => !recovers && (self.vms_on(host).next().is_some() || self.routers_on(host).next().is_some()),

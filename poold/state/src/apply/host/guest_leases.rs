@@ -5,6 +5,7 @@
 
 use crate::apply::{Applied, Change};
 use crate::command::VmCommand;
+use crate::features::Feature;
 use crate::outcome::Outcome;
 use crate::rejection::{ClusterRejection, Rejection};
 use crate::state::{Desired, GuestLease, Host, HostState, PoolState, Vm};
@@ -40,6 +41,13 @@ impl PoolState {
     pub(crate) fn host_of_new_guest_lease(&self, id: VmId, epoch: Epoch) -> Option<HostId> {
         let vm = self.leasable_vm(id, epoch).filter(|vm| self.guest_lease(vm).is_none())?;
         vm.placement.filter(|host| self.hosts.get(host).is_some_and(Host::is_up))
+    }
+
+    /// Checks an operator's word that a host is off against its guest leases, which prove that it is alive.
+    pub(crate) fn check_may_be_off(&self, host: HostId) -> Result<(), Rejection> {
+        let proof = self.unmanaged_vms(host).next().filter(|_| self.has_feature(Feature::SilentHosts));
+        let Some(vm) = proof else { return Ok(()) };
+        Err(ClusterRejection::HostAlive { host: self.host_name(host), vm: vm.name.clone() }.into())
     }
 
     /// Checks that the VM of a host that is down holds no guest lease.

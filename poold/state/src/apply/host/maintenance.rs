@@ -212,6 +212,10 @@ impl Change<'_> {
             return Err(Rejection::HostNotLost { host: host.name.clone(), state: host.state });
         }
         let name = host.name.clone();
+        // Revoking the guest leases ends their guests, but not those without a lease.
+        if self.state.may_run_without_lease(id) {
+            self.state.check_may_be_off(id)?;
+        }
         let stranded: Vec<VmId> =
             self.state.vms_on(id).filter(|vm| vm.ha() == HaPolicy::None).map(|vm| vm.id).collect();
         let message = format!("confirmed as dead by {}", self.principal);

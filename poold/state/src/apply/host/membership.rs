@@ -15,8 +15,8 @@ use crate::{
     rejection::{Field, GovernRejection, ObjectKind, Rejection, VolumeRejection},
     state::{
         Desired, DiskMaintenance, EventKind, HaPolicy, Host, HostAddresses, HostMaintenance, HostNetwork,
-        HostState, IsrMember, MigrationOutcome, PoolState, QemuSupport, StoreSpace, TargetChoice, TaskState,
-        Token, TokenState, Volume,
+        HostState, IsrMember, Migration, MigrationOutcome, PoolState, QemuSupport, StoreSpace, TargetChoice,
+        TaskState, Token, TokenState, Volume,
     },
 };
 use std::collections::BTreeMap;
@@ -223,7 +223,7 @@ impl Change<'_> {
         self.event(EventKind::HostLost, format!("host {name}"), message.into());
         let is_fenced = !self.state.unfenced.contains(&id);
         self.withdraw_migrations_to(id, |vm| is_fenced && !vm.is_lease_exempt())?;
-        self.end_migrations_of(id, &host_down_text(&name))?;
+        self.end_migrations_of(id, &host_down_text(&name), |state, it| !state.is_filling(it))?;
         for vm in self.vms_on(id) {
             self.vm_lost_its_host(vm, &name)?;
         }
@@ -244,7 +244,11 @@ impl Change<'_> {
         }
         let is_fenced =
             !vm.is_lease_exempt() && vm.placement.is_some_and(|host| !self.state.unfenced.contains(&host));
-        match (vm.ha(), vm.desired) {
+        let wanted = (vm.ha(), vm.desired);
+        if is_fenced {
+            self.fail_post_copy(id)?;
+        }
+        match wanted {
             // The VM was being stopped. Its host's lease has expired, so it is no longer running, and the stop is
             // complete.
             (_, Desired::Stopped) if is_fenced => return self.finish_stop_of_lost(id),
@@ -263,10 +267,16 @@ impl Change<'_> {
 
     /// Ends the migrations in which a host can no longer take part. A committed migration continues if only its source
     /// is gone, and returns the VM to the source if the target is gone before the VM ran there.
-    fn end_migrations_of(&mut self, host: HostId, reason: &str) -> Result<(), Rejection> {
+    fn end_migrations_of(
+        &mut self,
+        host: HostId,
+        reason: &str,
+        may_end: impl Fn(&PoolState, &Migration) -> bool,
+    ) -> Result<(), Rejection> {
         let ends: Vec<MigrationId> = self
             .state
             .running_migrations()
+            .filter(|migration| may_end(self.state, migration))
             .filter(|migration| {
                 let arrived =
                     self.state.vms.get(&migration.vm).is_some_and(crate::state::Vm::is_reported_running);
@@ -337,7 +347,7 @@ impl Change<'_> {
         for migration in self.state.running_migrations().filter(|it| it.target == id) {
             self.state.check_not_armed(migration.vm)?;
         }
-        self.end_migrations_of(id, &format!("host {name} was removed"))?;
+        self.end_migrations_of(id, &format!("host {name} was removed"), |_, _| true)?;
         for vm in vms {
             self.abandon_vm(vm, &format!("host {name} was removed while the VM was there"))?;
         }

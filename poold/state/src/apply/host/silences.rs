@@ -1,6 +1,7 @@
 //! Records which hosts have stopped renewing their lease, so that the next leader can declare them down on time.
 
 use crate::apply::{Applied, Change, placement::search::check_up};
+use crate::features::Feature;
 use crate::outcome::Outcome;
 use crate::state::{Event, EventCause, Host, PoolState, Silence};
 use std::collections::BTreeSet;
@@ -11,6 +12,23 @@ impl PoolState {
     #[must_use]
     pub fn is_responsive(&self, host: HostId) -> bool {
         self.hosts.get(&host).is_some_and(Host::is_up) && !self.silences.contains(&host)
+    }
+
+    /// Returns whether VMs and replicas go to a host only as a last resort, because it is silent.
+    pub(crate) fn is_avoided(&self, host: HostId) -> bool {
+        self.silences.contains(&host) && self.has_feature(Feature::SilentHosts)
+    }
+
+    /// Returns why a host that is up may not protect or manage its VMs.
+    #[must_use]
+    pub fn lease_problem(&self, host: &Host) -> Option<&'static str> {
+        if self.silences.contains(&host.id) {
+            Some("it does not renew its lease, and is declared down after the recovery time")
+        } else {
+            (host.is_up() && self.lacks_fencing(host.id)).then_some(
+                "its VMs would not restart elsewhere, since not all its processes follow its lease yet",
+            )
+        }
     }
 
     /// Returns the hosts that went down well before the recovery hold was set, if its event still exists.

@@ -15,7 +15,7 @@ use crate::{
     rejection::Rejection,
     safety::Rule,
     state::{
-        AbortProof, Handover, Impairment, Migration, MigrationOutcome, MigrationPhase, PoolState, Vm,
+        AbortProof, Handover, Host, Impairment, Migration, MigrationOutcome, MigrationPhase, PoolState, Vm,
         VolumeHandover,
     },
 };
@@ -25,6 +25,11 @@ impl PoolState {
     /// Returns the migration because of which a VM may run on another host than its placement.
     pub(crate) fn armed_migration(&self, vm: &Vm) -> Option<&Migration> {
         self.migrations.get(&vm.intent?.migration).filter(|it| it.is_armed())
+    }
+
+    /// Returns the host that is down although a VM's migration may have handed the guest over to it.
+    pub(crate) fn lost_target(&self, vm: &Vm) -> Option<&Host> {
+        self.hosts.get(&self.armed_migration(vm)?.target).filter(|host| !host.is_up())
     }
 
     /// Rejects a change of placement while a VM's migration is armed.

@@ -3,6 +3,7 @@
 pub(super) mod commands;
 mod handover;
 mod pool_tasks;
+mod post_copy;
 pub(super) mod queue;
 mod reclaim;
 mod steps;

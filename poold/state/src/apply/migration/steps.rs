@@ -237,7 +237,7 @@ impl Change<'_> {
         if !migration.is_running() {
             return Ok(());
         }
-        let arrived = self.state.vm(migration.vm)?.is_reported_running();
+        let arrived = self.state.vm(migration.vm)?.is_reported_running() && !self.state.is_filling(migration);
         match migration.is_committed() {
             true if arrived => self.finish_migration(id, None),
             true => self.end_migration(id, MigrationPhase::Committed, MigrationOutcome::Failed, Some(reason)),

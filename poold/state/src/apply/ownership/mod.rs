@@ -189,6 +189,7 @@ impl Change<'_> {
     /// Clears the placement of a VM whose process is unreachable, and fences that process by raising the epochs of the
     /// VM and its open volumes.
     pub(super) fn fence(&mut self, id: VmId) -> Result<(), Rejection> {
+        self.fail_post_copy(id)?;
         let volumes: Vec<VolumeId> = self.state.vm(id)?.open_volumes().collect();
         self.release(id)?;
         let vm = self.vm_mut(id)?;

@@ -67,6 +67,8 @@ impl PlacementPurpose {
 /// A host's suitability for a VM. The greatest rank is the best.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Rank {
+    /// Whether the host renews its lease. One that doesn't is probably dead, and is not declared so until the recovery time ends.
+    responds: bool,
     /// Number of "should" group rules that the placement would violate.
     broken: Reverse<usize>,
     /// Number of the VM's networks that are degraded on the host.
@@ -140,7 +142,9 @@ impl PoolState {
         self.hosts
             .values()
             .filter(|host| self.obstacles(vm, host, search, &reserved).is_empty())
-            .max_by_key(|host| (goes_at_once(host), self.rank(vm, host, &reserved)))
+            .max_by_key(|host| {
+                (!self.is_avoided(host.id), goes_at_once(host), self.rank(vm, host, &reserved))
+            })
             .map(|host| host.id)
             .ok_or_else(|| {
                 // No host fits. If a host is ruled out only by a problem of its own or a missing network, report that
@@ -247,6 +251,7 @@ impl PoolState {
         // A host that has not reported its CPU count yet is ranked by memory alone.
         let cpu = if cpus == 0 { 1000 } else { permille(idle, cpus) };
         Rank {
+            responds: !self.is_avoided(host.id),
             broken: Reverse(self.broken_groups(vm, host.id, GroupStrength::Should).len()),
             degraded: Reverse(unready_networks(vm.running_spec(), host).count()),
             has_memory: !self.low_memory_hosts.contains(&host.id),
@@ -348,7 +353,7 @@ impl PoolState {
     }
 
     /// Returns the stores that accept replicas, emptiest first. Half of the space that their thin volumes may still
-    /// take counts as used, but stores that are in fact well filled come last. Stores that are about equally full are
+    /// take counts as used, but stores that are in fact well filled or on silent hosts come last. Stores that are about equally full are
     /// ordered by replica count.
     pub(crate) fn replica_stores(&self) -> Vec<StoreId> {
         let mut loads: BTreeMap<StoreId, _> = self
@@ -372,7 +377,8 @@ impl PoolState {
             });
             let filled =
                 space.map(|it| it.percent()).filter(|it| counts_sizes && *it >= STORE_FILLED_PERCENT);
-            (filled.map(|it| it / STORE_STEP_PERCENT), percent / STORE_STEP_PERCENT, count, id)
+            let is_avoided = self.is_avoided(self.host_of_store(id));
+            (is_avoided, filled.map(|it| it / STORE_STEP_PERCENT), percent / STORE_STEP_PERCENT, count, id)
         });
         stores.into_iter().map(|(id, _)| id).collect()
     }

@@ -175,6 +175,9 @@ impl Change<'_> {
         if lost && may_still_run && mode == StopMode::Clean {
             return Err(Rejection::MayStillRun { vm: name, host: self.state.host_name(placement) });
         }
+        if lost && may_still_run && self.state.guest_lease(vm).is_none() {
+            self.state.check_may_be_off(placement)?;
+        }
         if lost {
             self.state.check_fenced(vm, placement)?;
         }

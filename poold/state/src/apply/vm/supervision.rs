@@ -25,6 +25,9 @@ impl PoolState {
     /// # Errors
     /// The VM may still run there, or waits for its recovery.
     pub fn check_host_is_not_down(&self, vm: &Vm) -> Result<(), Rejection> {
+        if let Some(target) = self.lost_target(vm) {
+            return Err(Rejection::MayStillRun { vm: vm.name.clone(), host: target.name.clone() });
+        }
         let host = vm.placement.and_then(|host| self.hosts.get(&host));
         let is_down = |host: &&Host| host.state == HostState::Lost && self.guest_lease(vm).is_none();
         let Some(host) = host.filter(is_down) else { return Ok(()) };
@@ -81,7 +84,8 @@ impl Change<'_> {
         // down, finish the migration here without them.
         if let Some(intent) = self.state.vm(id)?.intent {
             let migration = self.state.migration(intent.migration)?;
-            if migration.is_committed() && !self.state.host(migration.source)?.is_up() {
+            let has_source = self.state.host(migration.source)?.is_up() || self.state.is_filling(migration);
+            if migration.is_committed() && !has_source {
                 self.finish_migration(intent.migration, None)?;
             } else if migration.is_committed() && migration.options.policy.is_post_copy() {
                 self.set_post_copy_deadline(intent.migration)?;
@@ -265,6 +269,7 @@ impl Change<'_> {
         self.state.check_fenced(vm, old)?;
         self.state.check_no_guest_lease(vm)?;
         self.state.check_fits(vm, host)?;
+        self.fail_post_copy(id)?;
         let vm = self.vm_mut(id)?;
         vm.desired = Desired::Running;
         vm.failures = 0;

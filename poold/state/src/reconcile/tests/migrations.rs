@@ -4,7 +4,7 @@ use super::*;
 use crate::{
     command::{HostCommand, MigrationCommand, RestartCause, VmCommand},
     fixture::endpoint,
-    state::{MigrationRecord, StopMode},
+    state::{MigrationOutcome, MigrationPolicy, MigrationRecord, StopMode},
 };
 use types::Sequence;
 
@@ -39,6 +39,14 @@ impl Move {
             migration: step.id,
             endpoint: endpoint(),
         }));
+        step
+    }
+
+    /// The guest runs on the target, and lacks pages.
+    fn filling() -> Self {
+        let mut step = Self::committed();
+        step.pool.state.migrations.get_mut(&step.id).unwrap().options.policy = MigrationPolicy::PostCopy;
+        step.pool.runs(step.vm);
         step
     }
 
@@ -448,4 +456,33 @@ fn a_move_that_waits_is_nobodys_work() {
     };
     assert!(!actions(&pool, source, std::slice::from_ref(&runs)).iter().any(about_it));
     assert_eq!(actions(&pool, target, &[]), []);
+}
+
+#[test]
+fn post_copy_outlasts_the_daemon_of_its_source_and_ends_as_the_target_reports() {
+    for (phase, outcome) in
+        [(TargetPhase::Resumed, MigrationOutcome::Done), (TargetPhase::Starved, MigrationOutcome::Failed)]
+    {
+        let mut step = Move::filling();
+        step.pool.accept(HostCommand::HostLost { host: step.source }.into());
+        assert_eq!(step.at_source(step.sends(SourcePhase::Committed)), [], "its pages are needed");
+        assert_eq!(step.at_target(step.receives(TargetPhase::Filling)), []);
+        let end = report(&step.pool, step.target, &[step.receives(phase)]);
+        step.pool.accept(end);
+        assert_eq!(step.pool.migration(step.id).outcome, outcome);
+    }
+}
+
+#[test]
+fn post_copy_outlasts_the_daemon_of_its_target_until_the_guest_is_fenced() {
+    let mut step = Move::filling();
+    let vms = [(step.vm, step.pool.epoch(step.vm))].into();
+    step.pool.accept(HostCommand::BeginGuestLeases { vms }.into());
+    let vms = [(step.vm, step.pool.state.revision)].into();
+    step.pool.accept(HostCommand::HostLost { host: step.target }.into());
+    assert_eq!(step.at_source(step.sends(SourcePhase::Committed)), [], "its pages are needed");
+    step.pool.accept(HostCommand::EndGuestLeases { vms }.into());
+    assert_eq!(step.pool.migration(step.id).outcome, MigrationOutcome::Failed);
+    step.pool.plan();
+    assert_ne!(step.pool.host_of(step.vm), Some(step.target));
 }

@@ -85,6 +85,10 @@ pub enum AlertKind {
     MachineTypeDeprecated,
     /// Volumes acknowledge writes that only one replica has, against their settings.
     SingleCopy,
+    /// Recovery is on, but the guests of a host don't follow its lease.
+    HostUnfenced,
+    /// A host does not renew its lease, and the recovery time has not passed yet.
+    HostSilent,
 }
 
 /// An alert: a problem that is still present, or whose end has not been notified yet.

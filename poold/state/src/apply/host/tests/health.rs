@@ -1,8 +1,10 @@
 //! Tests of unfenced and impaired hosts.
 
+use crate::alerts::{AlertView, conditions};
 use crate::command::{Command, HostCommand, MigrationCommand, PoolCommand, VmCommand};
 use crate::fixture::Pool;
-use crate::state::{HaPolicy, Impairment, StopMode};
+use crate::state::{AlertKind, HaPolicy, Impairment, StopMode};
+use crate::{capacity::simulate_failure, explain::problem};
 use types::{HostId, VmId};
 
 fn with_vm(hosts: usize) -> (Pool, HostId, VmId) {
@@ -49,6 +51,77 @@ fn a_single_host_is_unfenced_until_another_one_joins() {
     let (mut armed, host, _) = with_vm(3);
     armed.accept(HostCommand::UpdateFencing { host }.into());
     assert!(!armed.state.unfenced.contains(&host), "a late proposal changes nothing");
+}
+
+fn alerts(pool: &Pool) -> Vec<AlertKind> {
+    conditions(&pool.state, &AlertView::default()).iter().map(|condition| condition.kind).collect()
+}
+
+#[test]
+fn a_host_that_stays_unfenced_in_an_armed_pool_counts_as_unprotected() {
+    let mut pool = Pool::new(3);
+    let host = pool.hosts()[1];
+    let vm = pool.running_vm("web", host, HaPolicy::Restart);
+    let unplaced = |pool: &Pool| simulate_failure(&pool.state, &[], vec![host]).reasons.concat();
+    let restored = disarm_and_arm(&mut pool, host);
+    assert!(unplaced(&pool).contains("not fenced yet"), "{}", unplaced(&pool));
+    assert_eq!(alerts(&pool), [AlertKind::HostUnfenced]);
+    let unfenced = pool.state.clone();
+    pool.accept(restored);
+    assert!(unplaced(&pool).is_empty() && alerts(&pool).is_empty());
+
+    pool.state = unfenced;
+    pool.accept(HostCommand::HostLost { host }.into());
+    assert!(problem(&pool.state, pool.vm(vm), pool.now_ms).unwrap().contains("host confirm-dead h2"));
+}
+
+#[test]
+fn a_host_with_a_guest_lease_is_not_confirmed_dead_while_it_has_guests_without_one() {
+    let (mut pool, host, vm) = with_vm(3);
+    let logs = pool.running_vm("logs", host, HaPolicy::None);
+    pool.accept(HostCommand::BeginGuestLeases { vms: [(vm, pool.epoch(vm))].into() }.into());
+    let since = pool.state.revision;
+    pool.accept(HostCommand::HostLost { host }.into());
+    let shown = |pool: &Pool| problem(&pool.state, pool.vm(logs), pool.now_ms).unwrap();
+    assert!(shown(&pool).contains("may still run") && !shown(&pool).contains("confirm-dead"));
+    assert_eq!(pool.reject(HostCommand::ConfirmDead { host }.into()), "HOST_ALIVE");
+    assert_eq!(pool.reject(VmCommand::stop(logs, StopMode::Force).into()), "HOST_ALIVE");
+    pool.accept(HostCommand::RecoverGuests { host }.into());
+
+    pool.accept(HostCommand::EndGuestLeases { vms: [(vm, since)].into() }.into());
+    assert!(shown(&pool).contains("host confirm-dead h1"), "{}", shown(&pool));
+    pool.accept(HostCommand::ConfirmDead { host }.into());
+    assert_eq!(pool.host_of(logs), None);
+}
+
+#[test]
+fn a_silent_host_gets_vms_and_replicas_only_as_a_last_resort() {
+    let mut pool = Pool::new(4);
+    pool.state.settings.timing.host_lost_ms = 300_000;
+    let (vm, other) = (pool.stopped_vm("web", HaPolicy::Restart), pool.stopped_vm("db", HaPolicy::Restart));
+    let host = pool.state.host_for(pool.vm(vm)).unwrap();
+    let source = pool.hosts().into_iter().find(|it| *it != host).unwrap();
+    pool.start(other, Some(source));
+    pool.runs(other);
+    pool.accept(HostCommand::HostSilent { host, silent_ms: 3_000 }.into());
+    assert!(alerts(&pool).contains(&AlertKind::HostSilent));
+    assert_ne!(pool.state.host_for(pool.vm(vm)), Ok(host));
+    assert_ne!(pool.state.migration_target(other), Ok(host));
+    for name in ["a", "b", "c", "d"] {
+        let volume = pool.volume(name);
+        assert!(pool.state.replica_at(pool.state.volume(volume).unwrap(), host).is_none());
+    }
+
+    pool.start(vm, Some(host));
+    assert!(problem(&pool.state, pool.vm(vm), pool.now_ms).unwrap().contains("does not respond"));
+    let (migration, _) = pool.start_migration(other, Some(host));
+    let fingerprint = types::CertificateFingerprint([1; 32]);
+    pool.accept(MigrationCommand::MigrationSourceReady { migration, fingerprint }.into());
+    pool.now_ms += 15 * pool.state.settings.timing.lease_renew_ms;
+    pool.plan();
+    assert!(
+        pool.migration(migration).error.as_ref().is_some_and(|error| error.contains("makes no progress"))
+    );
 }
 
 fn impair(pool: &mut Pool, host: HostId, impairment: Impairment) {

@@ -2,6 +2,7 @@
 
 use crate::{
     Command,
+    alerts::{AlertView, conditions},
     command::{HostCommand, MigrationCommand, RestartCause, VmCommand},
     fixture::{Pool, endpoint},
     state::{AbortProof, HaPolicy, Impairment, MigrationOptions, StopMode, VolumeHandover},
@@ -107,9 +108,13 @@ fn a_boot_skips_the_epoch_of_a_lost_target() {
 
 #[test]
 fn a_lost_target_proves_nothing_about_a_vm_without_a_lease() {
-    let (mut pool, _, migration, hosts) = armed(HaPolicy::None);
+    let (mut pool, vm, migration, hosts) = armed(HaPolicy::None);
     pool.accept(lost(hosts[1]));
-    assert!(pool.migration(migration).is_armed());
+    assert!(pool.migration(migration).is_armed() && pool.state.may_run_without_lease(hosts[1]));
+    assert_eq!(pool.reject(VmCommand::start(vm, None).into()), "MAY_STILL_RUN");
+    let alerts = conditions(&pool.state, &AlertView::default());
+    let alert = alerts.iter().find(|alert| alert.object == "vm web").expect("the VM has an alert");
+    assert!(alert.message.contains("`poolctl host confirm-dead h2`"), "{alert:?}");
     pool.accept(Command::Host(HostCommand::ConfirmDead { host: hosts[1] }));
     assert!(!pool.migration(migration).is_running());
 }
