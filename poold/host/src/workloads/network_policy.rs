@@ -1,12 +1,12 @@
 //! Sends each VM process the options and firewall rules of its NICs, and the names of its neighbours.
 
-use super::policy_message::{NicPolicy, of_nic};
+use super::policy_message::{Firewalls, NicPolicy};
 use crate::supervisor::{MachineError, ProcessKey, Supervisor};
 use pool_state::{PoolState, command::FirewallCommand, features::Feature, state::Vm};
-use poold_core::context::NodeContext;
+use poold_core::{context::NodeContext, sync::lock};
 use proto::{MacAddress, v1};
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::{
     sync::watch,
@@ -23,13 +23,20 @@ const TOO_LARGE: &str = "its firewall names too many addresses, so the rules wit
 /// Keeps a task for each configured VM process, so that one that hangs delays no other.
 pub async fn run(context: NodeContext, supervisor: Supervisor) {
     let (mut changes, mut tasks) = (supervisor.changed(), BTreeMap::<_, watch::Sender<_>>::new());
+    let firewalls = Arc::new(Mutex::default());
     loop {
         let mut previous = std::mem::take(&mut tasks);
         for process in supervisor.processes().into_iter().filter(|it| it.key.subject.vm().is_some()) {
             let Some(status) = process.status.filter(|it| it.is_configured) else { continue };
             let plugged = previous.remove(&(process.key, process.pid)).unwrap_or_else(|| {
                 let (sender, plugged) = watch::channel(Vec::new());
-                tokio::spawn(follow(context.clone(), supervisor.clone(), process.key, plugged));
+                tokio::spawn(follow(
+                    context.clone(),
+                    supervisor.clone(),
+                    firewalls.clone(),
+                    process.key,
+                    plugged,
+                ));
                 sender
             });
             plugged.send_if_modified(|macs| std::mem::replace(macs, status.nic_macs) != *macs);
@@ -44,6 +51,7 @@ pub async fn run(context: NodeContext, supervisor: Supervisor) {
 async fn follow(
     context: NodeContext,
     supervisor: Supervisor,
+    firewalls: Arc<Mutex<Firewalls>>,
     key: ProcessKey,
     mut plugged: watch::Receiver<Vec<MacAddress>>,
 ) {
@@ -64,7 +72,7 @@ async fn follow(
             let mut policy = v1::NetworkPolicy { hosts: state.container_hosts(vm), ..Default::default() };
             problem = None;
             for nic in &vm.running_spec().nics {
-                let NicPolicy { message, is_complete } = of_nic(&state, vm, nic);
+                let NicPolicy { message, is_complete } = lock(&firewalls).of_nic(&state, vm, nic);
                 policy.nics.extend(nic.mac.map(|mac| (mac.to_string(), message)));
                 problem = problem.or((!is_complete).then(|| TOO_LARGE.to_owned()));
             }

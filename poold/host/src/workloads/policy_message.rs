@@ -2,9 +2,11 @@
 
 use ipnet::IpNet;
 use pool_state::PoolState;
-use pool_state::state::{NicSpec, Vm};
+use pool_state::state::{NicSpec, RuleSet, Vm};
 use prost::Message as _;
-use proto::{firewall::PeerGroup, limits::GRPC_MESSAGE_BYTES_MAX, traffic::format_all, v1};
+use proto::firewall::{Peer, PeerGroup};
+use proto::traffic::{Direction, IpPrefix, format_all};
+use proto::{NetworkId, labels::Labels, limits::GRPC_MESSAGE_BYTES_MAX, v1};
 use std::collections::BTreeMap;
 
 /// Maximum size of the policies of a VM's NICs. The rest of a message is for its other settings.
@@ -17,12 +19,38 @@ pub struct NicPolicy {
     pub is_complete: bool,
 }
 
-pub fn of_nic(state: &PoolState, vm: &Vm, nic: &NicSpec) -> NicPolicy {
-    let bytes_max = POLICIES_BYTES_MAX / vm.running_spec().nics.len().max(1);
-    let (firewall, is_complete) = encode(state.firewall_of(vm, nic.network), bytes_max);
-    NicPolicy {
-        message: v1::NicPolicy { options: Some((&vm.options_of(nic).enforced()).into()), firewall },
-        is_complete,
+/// The names of a VM's rule sets, whether it is filtered, its NIC's network, and the size limit.
+type FirewallKey = (Vec<String>, bool, NetworkId, usize);
+
+/// The firewalls that have been resolved for one state. Resolving a peer reads all VMs, so a host's VMs share the results.
+#[derive(Default)]
+pub struct Firewalls {
+    state: Option<PoolState>,
+    /// The addresses of each peer, by the owner of its rule set and the network.
+    peers: BTreeMap<(Labels, NetworkId, String), Vec<IpPrefix>>,
+    encoded: BTreeMap<FirewallKey, (Vec<v1::PeerGroup>, bool)>,
+}
+
+impl Firewalls {
+    pub fn of_nic(&mut self, state: &PoolState, vm: &Vm, nic: &NicSpec) -> NicPolicy {
+        if self.state.replace(state.clone()).is_some_and(|known| known.network_policies_may_differ(state)) {
+            self.peers.clear();
+            self.encoded.clear();
+        }
+        let (network, bytes_max) = (nic.network, POLICIES_BYTES_MAX / vm.running_spec().nics.len().max(1));
+        let sets = state.rule_sets_of(vm).map(|set| set.name.clone()).collect();
+        let key = (sets, state.is_filtered(vm, Direction::In), network, bytes_max);
+        let resolve = |set: &RuleSet, peer: &Peer| {
+            let known = self.peers.entry((set.owner.clone(), network, format!("{peer:?}")));
+            known.or_insert_with(|| state.peer_prefixes(set, peer, network)).clone()
+        };
+        let known =
+            self.encoded.entry(key).or_insert_with(|| encode(state.firewall_with(vm, resolve), bytes_max));
+        let (firewall, is_complete) = known.clone();
+        NicPolicy {
+            message: v1::NicPolicy { options: Some((&vm.options_of(nic).enforced()).into()), firewall },
+            is_complete,
+        }
     }
 }
 

@@ -5,7 +5,7 @@ use crate::{
     state::{NicSpec, PoolState, RuleSet, Vm},
 };
 use std::net::IpAddr;
-use types::firewall::{Peer, PeerGroup};
+use types::firewall::{FirewallRule, Peer, PeerGroup};
 use types::traffic::{Direction, IpPrefix, Service};
 use types::{NetworkId, labels::Labels, nic::NicOptions};
 
@@ -51,15 +51,30 @@ impl PoolState {
     #[must_use]
     pub fn network_policies_may_differ(&self, other: &Self) -> bool {
         fn inputs(vm: &Vm) -> impl PartialEq {
-            (&vm.name, &vm.metadata.labels, &vm.spec, &vm.running_spec().nics)
+            (&vm.name, &vm.spec, &vm.running_spec().nics)
         }
+        let vm_differs = |(old, new): (&Vm, &Vm)| {
+            inputs(old) != inputs(new) || self.policies_tell_apart(&old.metadata.labels, &new.metadata.labels)
+        };
         let mut differs = self.settings.access_keys != other.settings.access_keys;
         self.rule_sets.changes(&other.rule_sets, |_, _, _| differs = true);
         self.networks.changes(&other.networks, |_, _, _| differs = true);
-        self.vms.changes(&other.vms, |_, old, new| {
-            differs |= old.zip(new).is_none_or(|(old, new)| inputs(old) != inputs(new))
-        });
+        self.vms.changes(&other.vms, |_, old, new| differs = differs || old.zip(new).is_none_or(vm_differs));
         differs
+    }
+
+    /// Returns whether an owner, a rule set or a rule treats a VM differently with one set of labels than with the other.
+    fn policies_tell_apart(&self, old: &Labels, new: &Labels) -> bool {
+        let tells_apart = |test: &dyn Fn(&Labels) -> bool| test(old) != test(new);
+        let is_read_by = |set: &RuleSet| {
+            let reads = |rule: &FirewallRule| matches!(&rule.peer, Peer::Selector(it) if tells_apart(&|labels| it.matches(labels)));
+            tells_apart(&|labels| covers(&set.owner, labels))
+                || tells_apart(&|labels| set.selects(labels))
+                || set.rules.iter().any(reads)
+        };
+        old != new
+            && (self.settings.access_keys.iter().any(|key| old.get(key) != new.get(key))
+                || self.rule_sets.values().any(is_read_by))
     }
 
     /// Returns whether a VM drops the connections in one direction that no rule allows.
@@ -105,18 +120,21 @@ impl PoolState {
     /// Returns the firewall policy of a VM's NIC on a network, which is empty if it has no firewall.
     #[must_use]
     pub fn firewall_of(&self, vm: &Vm, network: NetworkId) -> Vec<PeerGroup> {
+        self.firewall_with(vm, |set, peer| self.peer_prefixes(set, peer, network))
+    }
+
+    /// Returns the firewall policy of a VM, with the addresses that `resolve` gives for each peer.
+    pub fn firewall_with(
+        &self,
+        vm: &Vm,
+        mut resolve: impl FnMut(&RuleSet, &Peer) -> Vec<IpPrefix>,
+    ) -> Vec<PeerGroup> {
         let mut groups: Vec<(_, PeerGroup)> = Vec::new();
         for (set, rule) in self.rule_sets_of(vm).flat_map(|set| set.rules.iter().map(move |rule| (set, rule)))
         {
             let key = (&set.owner, &rule.peer);
             let at = groups.iter().position(|(known, _)| *known == key).unwrap_or_else(|| {
-                groups.push((
-                    key,
-                    PeerGroup {
-                        prefixes: self.peer_prefixes(set, &rule.peer, network),
-                        ..PeerGroup::default()
-                    },
-                ));
+                groups.push((key, PeerGroup { prefixes: resolve(set, &rule.peer), ..PeerGroup::default() }));
                 groups.len() - 1
             });
             let (_, PeerGroup { inbound, outbound, .. }) = &mut groups[at];

@@ -241,3 +241,22 @@ fn policies_are_resolved_again_after_a_new_rule_but_not_after_a_start() {
     pool.accept(rule_set("web", "tcp/80", "").into());
     assert!(before.network_policies_may_differ(&pool.state));
 }
+
+#[test]
+fn policies_are_resolved_again_only_for_a_label_that_something_reads() {
+    let mut pool = pool();
+    let network = private(&mut pool, "ops", "a");
+    let id = vm(&mut pool, "ops", network, "").unwrap();
+    pool.accept(rule_set("web", "tcp/80,from=app=shop", "env=prod").into());
+    for (key, value, is_read) in [
+        ("note", "x", false),
+        ("app", "blog", false),
+        ("app", "shop", true),
+        ("env", "prod", true),
+        ("team", "red", true),
+    ] {
+        let mut labelled = pool.state.clone();
+        labelled.vms.get_mut(&id).unwrap().metadata.labels.insert(key.into(), value.into());
+        assert_eq!(pool.state.network_policies_may_differ(&labelled), is_read, "{key}={value}");
+    }
+}
