@@ -9,12 +9,14 @@ mod config;
 mod dns;
 mod gate;
 mod instance;
+mod links;
 
-use super::{Networks, kernel::Kernel, link::Link};
+use super::Networks;
 use crate::lease::LeaseClient;
 use config::RouterConfig;
 use gate::Gate;
 use instance::Instance;
+use links::Links;
 use pool_state::state::{PrivateNetwork, Router, Unfenced};
 use pool_state::{PoolState, command::PrivateCommand};
 use poold_core::{clock::boottime_ns, context::NodeContext};
@@ -38,7 +40,7 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(15);
 pub async fn run(networks: &Networks, lease: &LeaseClient) {
     let (context, mut tasks) = (networks.context(), BTreeMap::new());
     let (mut states, ours) = (context.consensus.watch(), networks.ours(&context.consensus.local()));
-    let mut left = instance::existing(&ours);
+    let (mut left, links) = (instance::existing(&ours), Arc::new(Links::default()));
     loop {
         let state = states.borrow_and_update().clone();
         let here = state
@@ -54,6 +56,8 @@ pub async fn run(networks: &Networks, lease: &LeaseClient) {
                     networks: networks.clone(),
                     context: context.clone(),
                     lease: lease.clone(),
+                    links: links.clone(),
+                    applied: Instant::now(),
                     instance,
                     progress: Progress::default(),
                 };
@@ -84,6 +88,9 @@ struct RouterTask {
     networks: Networks,
     context: NodeContext,
     lease: LeaseClient,
+    links: Arc<Links>,
+    /// The end of the last pass, which may have changed the router's links.
+    applied: Instant,
     instance: Arc<Mutex<Instance>>,
     progress: Progress,
 }
@@ -159,13 +166,16 @@ impl RouterTask {
         if last.is_some_and(|(last, at)| *last == config && at.elapsed() < PASS_INTERVAL_MAX) {
             return Ok(());
         }
+        // While its links stay as they are, any listing since the last pass shows whether they are intact.
+        let mut outdated = self.applied;
         if last.is_none_or(|(last, _)| last.topology != config.topology) {
             self.networks.converge(&[]).await.map_err(io::Error::other)?;
-            self.progress.probed = None;
+            (self.progress.probed, outdated) = (None, Instant::now());
         }
-        let links: Vec<Link> = async { Kernel::connect()?.links().await }.await.map_err(io::Error::other)?;
-        let applied = self.with_instance(move |it| it.apply(&config, &links).map(|()| config)).await?;
-        self.progress.configured = Some((applied, Instant::now()));
+        let links = self.links.listed_after(outdated).await?;
+        let applied = self.with_instance(move |it| it.apply(&config, &links).map(|()| config)).await;
+        self.applied = Instant::now();
+        self.progress.configured = Some((applied?, self.applied));
         Ok(())
     }
 
