@@ -237,7 +237,10 @@ pub async fn run(
         )));
 
     let mut tasks = JoinSet::new();
-    tasks.spawn(lease::run_leader(context.clone(), leader_queue));
+    let control = poold_core::control::runtime();
+    let (grants, decisions) = lease::leader_tasks(&context, leader_queue);
+    tasks.spawn_on(grants, &control);
+    tasks.spawn_on(decisions, &control);
     tasks.spawn(poold_host::health::log_lag::run(context.clone()));
     tasks.spawn(replica.housekeeping());
     tasks.spawn(heap::trim_periodically(heap::TRIM_INTERVAL, context.shutdown.clone()));
@@ -246,7 +249,10 @@ pub async fn run(
     tasks.spawn(poold_host::health::links::run(context.clone()));
     tasks.spawn(replica.handovers());
     tasks.spawn(networks.run(supervisor.clone(), lease.clone()));
-    tasks.spawn(lease::run_client(context.clone(), supervisor.clone(), leader.clone(), lease, boot_id));
+    tasks.spawn_on(
+        lease::run_client(context.clone(), supervisor.clone(), leader.clone(), lease, boot_id),
+        &control,
+    );
     tasks.spawn(workloads::run(Arc::new(executor)));
     tasks.spawn(poold_host::facts::run(context.clone()));
     tasks.spawn(certificates::watch(context.clone()));

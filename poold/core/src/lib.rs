@@ -1,7 +1,7 @@
 //! Shared foundation of the daemon: the Raft member, identity, configuration and clock that all its tasks use.
 //!
 //! - [`consensus`]: the Raft member, which proposes changes and reads and watches the pool state. [`context`] hands it
-//!   to the tasks.
+//!   to the tasks. [`control`]: the threads that it shares only with the leases.
 //! - [`starts`]: detects a data directory that is older than the one with which its host last ran.
 //! - [`identity`], [`auth`], [`sessions`]: certificates, caller authentication and web sessions. [`status`]: rejections
 //!   as gRPC errors.
@@ -19,6 +19,7 @@ pub mod clock;
 pub mod config;
 pub mod consensus;
 pub mod context;
+pub mod control;
 pub mod convert;
 pub mod dry_run;
 pub mod faults;

@@ -16,6 +16,7 @@ use poold_core::config::HostConfig;
 use poold_core::config::MemoryProof;
 use poold_core::consensus::{Consensus, MembershipTask, StartOptions, recover};
 use poold_core::context::NodeContext;
+use poold_core::control;
 use poold_core::identity::{IdentityDir, IdentityTask, SharedIdentity, last_web_identity};
 use poold_core::starts::{self, MustStop, StartApi, StartRefused};
 use proto::v1::start_service_server::StartServiceServer;
@@ -26,6 +27,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
+use tokio_util::context::TokioContext;
 use tokio_util::sync::CancellationToken;
 
 /// Runs the daemon until a signal or a fatal error.
@@ -41,6 +43,7 @@ pub async fn run(
     })?;
     let _lock = lock(data)?;
     raise_file_limit();
+    control::start().map_err(|error| Failure::failed(format!("can't start the control runtime: {error}")))?;
     let identity_dir = IdentityDir::open(data).map_err(|error| failed(&error))?;
     let identity = SharedIdentity::new(identity_dir.load().map_err(|error| failed(&error))?);
     match last_web_identity(&identity_dir) {
@@ -79,7 +82,9 @@ pub async fn run(
         is_witness: config.witness,
         identity: identity.clone(),
     };
-    let consensus = Consensus::start(options).await.map_err(|error| match error.is_too_new() {
+    // The member's tasks run on the runtime in whose context it starts.
+    let started = TokioContext::new(Consensus::start(options), control::runtime()).await;
+    let consensus = started.map_err(|error| match error.is_too_new() {
         true => Failure::blocked(chain(&error)),
         false => match recover::interrupted(data) {
             Some(remedy) => Failure::blocked(remedy),

@@ -21,6 +21,7 @@ mod session_tests;
 mod tests;
 
 use connections::{CONNECTIONS_MAX, Connections};
+use futures::TryFutureExt as _;
 use incoming::incoming;
 use poold_api::access::{AccessLayer, Authenticated};
 use poold_api::admin::pool::PoolApi;
@@ -33,6 +34,7 @@ use poold_api::rpc::refusals::RefusalLayer;
 use poold_api::web::WebLayer;
 use poold_api::web::json::JsonLayer;
 use poold_core::consensus::{Consensus, RaftApi};
+use poold_core::control;
 use poold_core::faults::CallFaultsLayer;
 use poold_core::identity::SharedIdentity;
 use poold_host::lease::LeaderHandle;
@@ -47,6 +49,7 @@ use std::time::Duration;
 use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
+use tokio_util::task::AbortOnDropHandle;
 use tonic::body::Body;
 use tonic::codegen::http::Request;
 use tonic::service::{InterceptorLayer, Routes};
@@ -110,7 +113,7 @@ pub struct ServerOptions {
 /// Handle of the daemon's running gRPC server.
 pub struct RunningServer {
     /// The task that runs the gRPC server; `None` once that task has ended.
-    task: Option<JoinHandle<Result<(), tonic::transport::Error>>>,
+    task: Option<JoinHandle<Result<(), ServerError>>>,
     /// The task that accepts connections and owns the listener.
     acceptor: JoinHandle<()>,
 }
@@ -122,7 +125,7 @@ impl RunningServer {
         let ended = task.await;
         self.task = None;
         match ended {
-            Ok(result) => ServerError::Ended(result.err()),
+            Ok(result) => result.err().unwrap_or(ServerError::Ended(None)),
             Err(error) => ServerError::Panicked(error),
         }
     }
@@ -189,10 +192,8 @@ pub fn spawn(options: ServerOptions, shutdown: CancellationToken) -> Result<Runn
     let routes = routes.add_service(dry_runs);
     consensus.set_serving();
     let health = health::report(consensus.clone(), reporter);
-    let access = AccessLayer::new(consensus.clone());
-    let refusals = RefusalLayer::new(consensus.clone());
-    let connections = Connections::new(CONNECTIONS_MAX);
-    let others = incoming::on_other_links(consensus.clone(), connections.clone());
+    let (access, refusals) = (AccessLayer::new(consensus.clone()), RefusalLayer::new(consensus.clone()));
+    let (connections, members) = (Connections::new(CONNECTIONS_MAX), consensus.clone());
     let server = Server::builder()
         .max_frame_size(FRAME_BYTES_MAX)
         .initial_stream_window_size(WINDOW_BYTES)
@@ -205,7 +206,7 @@ pub fn spawn(options: ServerOptions, shutdown: CancellationToken) -> Result<Runn
         .layer(GrpcWebLayer::new())
         .layer(ErrorLayer)
         .layer(AgeLayer)
-        .layer(InterceptorLayer::new(move |request| refuse_removed_hosts(&consensus, request)))
+        .layer(InterceptorLayer::new(move |request| refuse_removed_hosts(&members, request)))
         .layer(access)
         .layer(note_requests(&connections))
         .layer(CallFaultsLayer::new(poold_core::faults::present()))
@@ -215,13 +216,26 @@ pub fn spawn(options: ServerOptions, shutdown: CancellationToken) -> Result<Runn
         .max_concurrent_streams(STREAMS_MAX)
         .tcp_nodelay(true)
         .add_routes(routes);
-    let accepted = futures::stream::select(incoming(options.listener, connections), others);
-    let (incoming, doorman) = tls::secured(accepted, &options.identity)?;
+    // The control runtime accepts all connections, since only the handshake shows which of them are for Raft and leases.
+    let control = control::runtime();
+    let (admitted, acceptor) = {
+        let _entered = control.enter();
+        let listener =
+            options.listener.into_std().and_then(TcpListener::from_std).map_err(ServerError::Port)?;
+        let others = incoming::on_other_links(consensus, connections.clone());
+        tls::secured(futures::stream::select(incoming(listener, connections), others), &options.identity)?
+    };
+    let serve =
+        |incoming| server.clone().serve_with_incoming_shutdown(incoming, shutdown.clone().cancelled_owned());
+    let for_control = AbortOnDropHandle::new(control.spawn(serve(admitted.control)));
+    let for_others = serve(admitted.others);
     let task = tokio::spawn(async move {
+        let ended = |error| ServerError::Ended(Some(error));
+        let for_control = async { for_control.await.map_err(ServerError::Panicked)?.map_err(ended) };
         tokio::select! {
-            ended = server.serve_with_incoming_shutdown(incoming, shutdown.cancelled_owned()) => ended,
+            both = futures::future::try_join(for_control, for_others.map_err(ended)) => both.map(drop),
             never = health => match never {},
         }
     });
-    Ok(RunningServer { task: Some(task), acceptor: doorman })
+    Ok(RunningServer { task: Some(task), acceptor })
 }

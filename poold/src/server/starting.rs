@@ -47,7 +47,7 @@ pub async fn answer_starts<T>(
     let listener = listener.into_std().map_err(ServerError::Port)?;
     let shared = TcpListener::from_std(listener.try_clone().map_err(ServerError::Port)?);
     let table = Connections::new(CONNECTIONS_MAX);
-    let (connections, doorman) =
+    let (tls::Admitted { control, others }, doorman) =
         tls::secured(incoming(shared.map_err(ServerError::Port)?, table.clone()), identity)?;
     let ended = CancellationToken::new();
     let server = Server::builder()
@@ -55,7 +55,10 @@ pub async fn answer_starts<T>(
         .layer(super::note_requests(&table))
         .layer(OnlyStarts)
         .add_service(StartServiceServer::new(StartApi::new(starts, None)))
-        .serve_with_incoming_shutdown(connections, ended.clone().cancelled_owned());
+        .serve_with_incoming_shutdown(
+            futures::stream::select(control, others),
+            ended.clone().cancelled_owned(),
+        );
     let mut server = tokio::spawn(server);
     let outcome = done.await;
     ended.cancel();

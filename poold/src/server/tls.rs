@@ -15,7 +15,8 @@
 use super::incoming::TrackedStream;
 use futures::{Stream, StreamExt as _};
 use poold_api::web::redirect::redirect_plain_http;
-use poold_core::identity::{HostIdentity, SharedIdentity, WebIdentity};
+use poold_core::control;
+use poold_core::identity::{CertificateName, HostIdentity, SharedIdentity, WebIdentity, name_of};
 use rustls::server::{Acceptor, ClientHello, WebPkiClientVerifier};
 use rustls::{RootCertStore, ServerConfig};
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, pem, pem::PemObject as _};
@@ -61,6 +62,20 @@ pub enum TlsError {
 /// A TLS connection to a client.
 pub type Secured = TlsStream<TrackedStream>;
 
+/// The connections that have completed their handshake.
+pub struct Admitted {
+    /// Other hosts' connections for Raft and leases.
+    pub control: ReceiverStream<io::Result<Secured>>,
+    pub others: ReceiverStream<io::Result<Secured>>,
+}
+
+/// The sending ends of [`Admitted`].
+#[derive(Clone)]
+struct Ready {
+    control: mpsc::Sender<io::Result<Secured>>,
+    others: mpsc::Sender<io::Result<Secured>>,
+}
+
 /// Builds the rustls configuration from the host's certificate and trusted CAs.
 ///
 /// # Errors
@@ -99,7 +114,7 @@ fn browser_config(identity: &WebIdentity) -> Result<ServerConfig, TlsError> {
     Ok(config)
 }
 
-/// Runs TLS handshakes on incoming connections. The task ends and releases the port when the returned stream is
+/// Runs TLS handshakes on incoming connections. The task ends and releases the port when the returned streams are
 /// dropped.
 ///
 /// # Errors
@@ -107,11 +122,12 @@ fn browser_config(identity: &WebIdentity) -> Result<ServerConfig, TlsError> {
 pub fn secured(
     incoming: impl Stream<Item = io::Result<TrackedStream>> + Send + 'static,
     identity: &SharedIdentity,
-) -> Result<(ReceiverStream<io::Result<Secured>>, JoinHandle<()>), TlsError> {
-    let (ready, connections) = mpsc::channel(READY_MAX);
+) -> Result<(Admitted, JoinHandle<()>), TlsError> {
+    let ((to_control, control), (to_others, others)) = (mpsc::channel(READY_MAX), mpsc::channel(READY_MAX));
+    let ready = Ready { control: to_control, others: to_others };
     let doorman = HandshakeTask::new(identity)?;
     let task = tokio::spawn(doorman.run(incoming, ready));
-    Ok((ReceiverStream::new(connections), task))
+    Ok((Admitted { control: control.into(), others: others.into() }, task))
 }
 
 /// Returns whether a client is treated as a browser: it offers HTTP/1.1 or no ALPN protocol, unlike gRPC clients, and
@@ -146,7 +162,7 @@ impl HandshakeTask {
     async fn run(
         mut self,
         incoming: impl Stream<Item = io::Result<TrackedStream>> + Send + 'static,
-        ready: mpsc::Sender<io::Result<Secured>>,
+        ready: Ready,
     ) {
         let mut incoming = std::pin::pin!(incoming);
         loop {
@@ -165,7 +181,7 @@ impl HandshakeTask {
                     Ok(()) => self.renew_web(),
                     Err(_) => return,
                 },
-                () = ready.closed() => return,
+                () = ready.others.closed() => return,
             }
         }
     }
@@ -204,7 +220,7 @@ impl HandshakeTask {
         }
     }
 
-    fn admit(&self, connection: TrackedStream, ready: mpsc::Sender<io::Result<Secured>>) {
+    fn admit(&self, connection: TrackedStream, ready: Ready) {
         let (config, for_browsers) = (self.config.clone(), self.for_browsers.clone());
         let mut connection = connection.with_admission(self.trust.clone());
         let handshake = async move {
@@ -212,17 +228,23 @@ impl HandshakeTask {
                 return Err(io::Error::other("the client sent plain HTTP"));
             }
             let hello = LazyConfigAcceptor::new(Acceptor::default(), connection).await?;
+            let offers_control =
+                hello.client_hello().alpn().is_some_and(|mut all| all.any(|it| it == control::PROTOCOL));
             let config = for_browsers.filter(|_| is_browser(&hello.client_hello())).unwrap_or(config);
             let secured = hello.into_stream(config).await?;
             let (connection, session) = secured.get_ref();
             if session.alpn_protocol() == Some(HTTP2) {
                 connection.expect_acknowledgements()?;
             }
-            Ok(secured)
+            let is_of_host = |chain: &[CertificateDer<'_>]| {
+                chain.first().is_some_and(|own| matches!(name_of(own), Ok(CertificateName::Host(_))))
+            };
+            let is_control = offers_control && session.peer_certificates().is_some_and(is_of_host);
+            Ok((secured, if is_control { ready.control } else { ready.others }))
         };
         tokio::spawn(async move {
             match tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake).await {
-                Ok(Ok(secured)) => {
+                Ok(Ok((secured, ready))) => {
                     let (connection, session) = secured.get_ref();
                     if session.peer_certificates().is_none() {
                         connection.expect_request_within(FIRST_REQUEST_TIMEOUT);

@@ -1,4 +1,4 @@
-//! Fault injection for chaos campaigns: a failing or slow disk, a wrong clock, and delayed or duplicated calls.
+//! Fault injection for chaos campaigns: a failing or slow disk, a wrong clock, delayed or duplicated calls, and blocked workers.
 //!
 //! ```text
 //!  poold serve --fault-socket PATH
@@ -33,6 +33,9 @@ const DELAY_MS_MAX: u64 = 60_000;
 /// Maximum clock offset that can be injected: ten years.
 const CLOCK_SECONDS_MAX: i64 = 10 * 366 * 24 * 3600;
 
+/// Pause before each worker is blocked, in which the command is answered.
+const BLOCK_DELAY: Duration = Duration::from_millis(100);
+
 static PRESENT: OnceLock<Arc<Faults>> = OnceLock::new();
 
 /// Returns this process's fault injector, or `None` if it was started without a fault socket.
@@ -61,7 +64,7 @@ pub enum FaultError {
     #[error(
         "`{line}` is not a known fault; use one of: disk fail-reads|fail-writes|fail-syncs, disk sync-delay MS, disk-at PATH \
          and the same, clock SECONDS, calls delay MS PERCENT, calls duplicate MS PERCENT, disk|clock|calls clear, raft \
-         snapshot"
+         snapshot, work block MS"
     )]
     Unknown {
         /// The fault-injection command line that was not recognised.
@@ -115,10 +118,25 @@ impl Faults {
             ["clock", "clear"] => clock::shift(0),
             ["calls", "clear"] => self.calls.clear(),
             ["raft", "snapshot"] => self.snapshot.notify_one(),
+            ["work", "block", time] => block_workers(ms(time)?),
             _ => return Err(FaultError::Unknown { line: line.to_owned() }),
         }
         Ok(())
     }
+}
+
+/// Blocks every thread of the current runtime, as tasks that compute for `time` would.
+fn block_workers(time: Duration) {
+    let (runtime, end) = (tokio::runtime::Handle::current(), std::time::Instant::now() + time);
+    // Tasks from another thread go to the runtime's shared queue, from which each worker takes one.
+    std::thread::spawn(move || {
+        for _ in 0..runtime.metrics().num_workers() {
+            std::thread::sleep(BLOCK_DELAY);
+            runtime.spawn(async move {
+                std::thread::sleep(end.saturating_duration_since(std::time::Instant::now()))
+            });
+        }
+    });
 }
 
 fn number(word: &str, min: i64, max: i64) -> Result<i64, FaultError> {

@@ -74,7 +74,7 @@ pub struct LeaderQueue {
 }
 
 impl LeaderHandle {
-    /// Creates a handle to the leader task, and the queue of lease renewals that [`run_leader`] serves.
+    /// Creates a handle to the leader task, and the queue of lease renewals that [`leader_tasks`] serve.
     pub fn new() -> (Self, LeaderQueue) {
         let (sender, receiver) = mpsc::channel(RENEWAL_QUEUE_LEN);
         let heard = Arc::new(watch::Sender::new(HostLiveness::default()));
@@ -120,11 +120,17 @@ fn now_ms() -> u64 {
     milliseconds(boottime())
 }
 
-/// Runs the lease table and the planner until the node stops.
-pub async fn run_leader(context: NodeContext, queue: LeaderQueue) {
+/// Returns the tasks of the lease table and of the planner, which run until the node stops.
+pub fn leader_tasks(
+    context: &NodeContext,
+    queue: LeaderQueue,
+) -> (impl Future<Output = ()> + use<>, impl Future<Output = ()> + use<>) {
     let (decisions, decided) = mpsc::channel(decisions::QUEUE_LEN);
     let heard = queue.heard.subscribe();
-    tokio::join!(table_task(&context, queue, decisions), propose_task(&context, decided, heard));
+    let (context, same) = (context.clone(), context.clone());
+    (async move { table_task(&context, queue, decisions).await }, async move {
+        propose_task(&same, decided, heard).await
+    })
 }
 
 async fn table_task(context: &NodeContext, mut queue: LeaderQueue, decisions: mpsc::Sender<Decision>) {
@@ -323,12 +329,18 @@ async fn propose_task(
         let view =
             LeaderView { now_ms: poold_core::clock::pool_ms(), suspects: heard.borrow().suspects.clone() };
         let state = context.consensus.local();
-        let plan = planner::plan(&state, &view);
-        let later = LeaderView::at(view.now_ms + milliseconds(IDLE_PLAN_INTERVAL));
-        is_calm = is_unchanged
-            && plan.is_empty()
-            && view.suspects.is_empty()
-            && planner::plan(&state, &later).is_empty();
+        // A plan for a large pool takes too long for a thread that also grants leases.
+        let planned = tokio::task::spawn_blocking(move || {
+            let plan = planner::plan(&state, &view);
+            let later = LeaderView::at(view.now_ms + milliseconds(IDLE_PLAN_INTERVAL));
+            let is_calm = is_unchanged
+                && plan.is_empty()
+                && view.suspects.is_empty()
+                && planner::plan(&state, &later).is_empty();
+            (plan, is_calm)
+        });
+        let plan;
+        (plan, is_calm) = planned.await.expect("the planner has panicked");
         // Propose the planned commands concurrently, so that restarting a failed host's VMs needs few Raft log flushes.
         // The planner has validated the commands in this order.
         futures::future::join_all(plan.into_iter().map(|command| context.report_as_leader(term, command)))

@@ -28,5 +28,5 @@ mod machine;
 mod service;
 
 pub use client::{LeaseClient, run_client};
-pub use leader::{LeaderHandle, run_leader};
+pub use leader::{LeaderHandle, leader_tasks};
 pub use service::LeaseApi;

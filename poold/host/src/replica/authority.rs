@@ -35,13 +35,16 @@ pub struct PoolAuthority {
     /// The daemon's runtime. Connections to other hosts are tied to the runtime that opens them, and a store's runtime
     /// may end before the daemon's.
     runtime: Handle,
+    /// The runtime for guest leases.
+    control: Handle,
 }
 
 impl PoolAuthority {
     /// Creates the object through which one of this host's stores authorizes owners against the pool state. Must be
     /// called on the daemon's runtime.
     pub fn new(context: NodeContext, store: StoreId, handovers: Handovers) -> Self {
-        Self { context, store, handovers, cut_off_at: Arc::default(), runtime: Handle::current() }
+        let (runtime, control) = (Handle::current(), poold_core::control::runtime());
+        Self { context, store, handovers, cut_off_at: Arc::default(), runtime, control }
     }
 
     async fn attach(&self, volume: VolumeId, epoch: Epoch) -> Result<Attachment, AttachRefused> {
@@ -135,7 +138,7 @@ impl Authority for PoolAuthority {
         let request =
             RenewGuestRequest { volume_id: volume.0, volume_epoch: epoch.0, process_epoch: process.0 };
         let consensus = self.context.consensus.clone();
-        let renewed = self.runtime.spawn(async move {
+        let renewed = self.control.spawn(async move {
             let (clients, leader) = (consensus.clients(), consensus.leader()?);
             let call = |channel| async move { LeaseServiceClient::new(channel).renew_guest(request).await };
             let answer = tokio::time::timeout(RENEW_TIMEOUT, clients.on_any_link(leader, "", call))

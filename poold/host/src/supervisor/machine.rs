@@ -1,8 +1,8 @@
 //! Client for the gRPC service `Machine` of one VM process, over the Unix socket in its directory.
 //!
 //! The channel connects on first use and reconnects after a failure. Every call has a timeout, so that a hung process
-//! can't hang the daemon. Each volume transfer gets its own connection, since it may stall and must not block lease
-//! extensions.
+//! can't hang the daemon. Each volume transfer gets its own connection, since it may stall and must not block other
+//! calls.
 
 use super::{ProcessKey, StopMode, Subject};
 use futures::Stream;
@@ -93,7 +93,9 @@ pub struct Machine {
     key: ProcessKey,
     socket: Arc<PathBuf>,
     client: MachineClient<Channel>,
-    /// A second connection for the reads of backups, so that lease extensions don't queue behind their data.
+    /// The connection for lease extensions, whose tasks run on the control runtime.
+    lease: Arc<MachineClient<Channel>>,
+    /// The connection for the reads of backups, so that other calls don't queue behind their data.
     bulk: Arc<OnceLock<MachineClient<Channel>>>,
 }
 
@@ -102,7 +104,9 @@ impl Machine {
     pub fn at(socket: PathBuf, key: ProcessKey) -> Self {
         let socket = Arc::new(socket);
         let client = connect(socket.clone());
-        Self { key, socket, client, bulk: Arc::default() }
+        let control = poold_core::control::runtime();
+        let _entered = control.enter();
+        Self { key, lease: Arc::new(connect(socket.clone())), socket, client, bulk: Arc::default() }
     }
 
     /// Returns a client with its own connection, for one volume transfer or screen session.
@@ -164,7 +168,7 @@ impl Machine {
 
     /// Extends the process's lease deadline.
     pub async fn extend_lease(&self, request: v1::ExtendLeaseRequest) -> Result<MachineStatus, MachineError> {
-        let mut client = self.client.clone();
+        let mut client = MachineClient::clone(&self.lease);
         self.call("ExtendLease", STATUS_TIMEOUT, client.extend_lease(request)).await
     }
 

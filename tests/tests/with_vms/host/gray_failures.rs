@@ -187,11 +187,6 @@ fn a_guest_of_a_disarmed_pool_outlives_its_daemon_and_is_recovered_only_once_it_
     let host = pool.host_besides(&[pool.leader()?.name()])?;
     pool.run("ha disarm")?;
     let process = start_unfenced(&pool, host.name(), "--ha restart")?;
-    for (command, is_fenced) in [("ha arm", true), ("ha disarm", false)] {
-        pool.run(command)?;
-        let revision = machine::connect(&process)?.status()?.fenced_revision;
-        assert_eq!(revision > Some(0), is_fenced, "`{command}` has returned");
-    }
     host.kill9_daemon()?;
     pool.wait_host_state(host.name(), "lost", PATIENCE)?;
     pool.run("ha arm")?;
@@ -200,6 +195,11 @@ fn a_guest_of_a_disarmed_pool_outlives_its_daemon_and_is_recovered_only_once_it_
 
     host.start_daemon()?;
     wait_event(&pool, "depend on its lease again")?;
+    for (command, is_fenced) in [("ha disarm", false), ("ha arm", true)] {
+        pool.run(command)?;
+        let revision = machine::connect(&process)?.status()?.fenced_revision;
+        assert_eq!(revision > Some(0), is_fenced, "`{command}` has returned");
+    }
     host.daemon().context("the daemon runs")?.signal(Signal::SIGSTOP)?;
     wait_for(PATIENCE, "the VM is recovered", || Ok(pool.vm_host("web")? != host.name()))?;
     assert_eq!(machine::connect(&process)?.status()?.state, "fenced");
@@ -232,4 +232,42 @@ fn a_q35_guest_whose_migration_waits_for_its_disk_leaves_a_host_without_storage_
     let migrations = pool.run("migration list")?.to_string();
     assert!(migrations.contains("can't reach the replicas"), "no timeout may end it: {migrations}");
     Ok(())
+}
+
+/// Blocks the worker threads of every daemon, and checks that no lease, renewal or election notices.
+fn outlasts_blocked_workers(timing: Timing, seconds: u64) -> Result<()> {
+    let _turn = mostly_idle();
+    let pool = Pool::builder().timing(timing).injection(Injection::Faults).start()?;
+    wait_for(PATIENCE, "three hosts vote", || Ok(pool.run("pool status")?["voters"][2].is_string()))?;
+    pool.import_probe()?;
+    // Without a disk, the guest has no lease but that of its host.
+    pool.run("vm create web --vcpus 1 --memory 32MiB --kernel probe --cmdline wss=260K,rate=260K")?;
+    pool.start_vm("web", Some(pool.host_besides(&[pool.leader()?.name()])?.name()))?;
+    pool.wait_beats("web", 1, PATIENCE)?;
+    let elections = || -> Result<usize> {
+        let logs = pool.hosts().iter().map(|host| std::fs::read_to_string(host.log_path()));
+        logs.map(|log| Ok(log?.matches("leadership changed").count())).sum()
+    };
+    let (process, before) = (pool.vm_process("web")?, elections()?);
+    pool.hosts().iter().try_for_each(|host| host.inject(&format!("work block {}", seconds * 1000)))?;
+    wait_for(PATIENCE, "the API is blocked", || {
+        Ok(pool.poolctl(&["vm", "list", "--timeout", "1s"])?.code != 0)
+    })?;
+    for _ in 0..seconds {
+        keeps_running(&process, 1)?;
+    }
+    assert!(!pool.run("event list")?.to_string().contains("stopped renewing"));
+    assert_eq!(elections()?, before);
+    Ok(())
+}
+
+#[test]
+fn blocked_workers_cost_no_lease_and_no_election() -> Result<()> {
+    outlasts_blocked_workers(Timing::Fast, 6)
+}
+
+#[test]
+#[ignore = "takes a minute: `cargo xtask test --long`"]
+fn workers_that_are_blocked_for_a_minute_cost_no_lease_and_no_election() -> Result<()> {
+    outlasts_blocked_workers(Timing::Default, 60)
 }

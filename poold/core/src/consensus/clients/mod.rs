@@ -10,11 +10,11 @@
 //! response on it. Raft and leases therefore never share a connection with data that a client reads, and no two clients
 //! share one.
 
+mod control;
 mod links;
 
-use super::relay::{self, CONNECT_TIMEOUT};
+use super::relay::CONNECT_TIMEOUT;
 use crate::identity::{HostIdentity, SharedIdentity, end_of_pem};
-use hyper_util::rt::TokioIo;
 use pool_state::PoolState;
 use proto::HostId;
 use proto::limits::{CHECK_MESSAGE_BYTES_MAX, GRPC_MESSAGE_BYTES_MAX};
@@ -167,8 +167,8 @@ impl HostClients {
         let spares = self.spare_addresses(host);
         let is_main = !spares.contains(&key.2);
         let channel = match purpose {
-            Purpose::Control if is_main => self.connect_control(host, address, &identity)?,
-            Purpose::Control | Purpose::Calls => Self::connect(host, address, &identity)?,
+            Purpose::Control => self.connect_control(host, address, &identity, is_main)?,
+            Purpose::Calls => Self::connect(host, address, &identity)?,
         };
         // Close the channels to former addresses.
         let main = self.main_address(host).ok();
@@ -179,36 +179,6 @@ impl HostClients {
     }
 
     fn connect(host: HostId, address: &str, identity: &HostIdentity) -> Result<Channel, ClientError> {
-        Ok(Self::endpoint(host, address, identity)?.connect_timeout(CONNECT_TIMEOUT).connect_lazy())
-    }
-
-    /// Returns a channel that goes through another host while the direct path is broken.
-    fn connect_control(
-        &self,
-        host: HostId,
-        address: &str,
-        identity: &HostIdentity,
-    ) -> Result<Channel, ClientError> {
-        let endpoint = Self::endpoint(host, address, identity)?;
-        let (shared, address) = (Arc::downgrade(&self.shared), address.to_owned());
-        Ok(endpoint.connect_with_connector_lazy(tower::service_fn(move |_| {
-            let (clients, address) = (shared.upgrade().map(|shared| Self { shared }), address.clone());
-            let relays = move || clients.map_or_else(Vec::new, |clients| clients.relays_to(host));
-            async move { relay::connect(host, &address, relays).await.map(TokioIo::new) }
-        })))
-    }
-
-    /// Returns clients for a few random hosts that might reach `target`.
-    fn relays_to(&self, target: HostId) -> Vec<(HostId, RaftServiceClient<Channel>)> {
-        let (state, identity) = (self.shared.state.borrow().clone(), self.shared.identity.current());
-        let others =
-            state.members().filter(|host| host.is_up() && ![target, self.shared.me].contains(&host.id));
-        let client =
-            |id| Some((id, raft_client(Self::connect(id, &self.address(id).ok()?, &identity).ok()?)));
-        others.sample(&mut rand::rng(), RELAYS_MAX).iter().filter_map(|host| client(host.id)).collect()
-    }
-
-    fn endpoint(host: HostId, address: &str, identity: &HostIdentity) -> Result<Endpoint, ClientError> {
         let bad = |cause: String| ClientError::BadAddress { host, address: address.to_owned(), cause };
         let tls = ClientTlsConfig::new()
             .ca_certificate(Certificate::from_pem(&identity.ca_pem))
@@ -218,11 +188,18 @@ impl HostClients {
         let endpoint = Endpoint::from_shared(format!("https://{address}"))
             .and_then(|endpoint| endpoint.tls_config(tls))
             .map_err(|error| bad(error.to_string()))?;
-        Ok(endpoint
-            .http2_keep_alive_interval(KEEPALIVE_INTERVAL)
-            .keep_alive_timeout(KEEPALIVE_TIMEOUT)
-            .keep_alive_while_idle(true)
-            .tcp_nodelay(true))
+        Ok(with_keepalive(endpoint).tcp_nodelay(true).connect_timeout(CONNECT_TIMEOUT).connect_lazy())
+    }
+
+    /// Returns clients for a few random hosts that might reach `target`.
+    fn relays_to(&self, target: HostId) -> Vec<(HostId, RaftServiceClient<Channel>)> {
+        let (state, identity) = (self.shared.state.borrow().clone(), self.shared.identity.current());
+        let others =
+            state.members().filter(|host| host.is_up() && ![target, self.shared.me].contains(&host.id));
+        let client = |id| {
+            Some((id, raft_client(self.connect_control(id, &self.address(id).ok()?, &identity, false).ok()?)))
+        };
+        others.sample(&mut rand::rng(), RELAYS_MAX).iter().filter_map(|host| client(host.id)).collect()
     }
 
     /// Logs once when a host stops answering Raft, and once when it answers again.
@@ -320,7 +297,7 @@ impl HostClients {
         known: &str,
     ) -> Result<RaftServiceClient<Channel>, ClientError> {
         let identity = self.shared.identity.current();
-        Ok(raft_client(self.connect_control(host, &self.newest_address(host, known), &identity)?))
+        Ok(raft_client(self.connect_control(host, &self.newest_address(host, known), &identity, true)?))
     }
 
     /// Returns a host's address from the applied pool state, which is the most recent source. Falls back to `known`,
@@ -328,6 +305,13 @@ impl HostClients {
     pub(crate) fn newest_address(&self, host: HostId, known: &str) -> String {
         self.address(host).unwrap_or_else(|_| known.to_owned())
     }
+}
+
+fn with_keepalive(endpoint: Endpoint) -> Endpoint {
+    endpoint
+        .http2_keep_alive_interval(KEEPALIVE_INTERVAL)
+        .keep_alive_timeout(KEEPALIVE_TIMEOUT)
+        .keep_alive_while_idle(true)
 }
 
 fn agent_client(channel: Channel) -> AgentServiceClient<Channel> {
