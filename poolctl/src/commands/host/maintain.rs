@@ -122,10 +122,6 @@ async fn select(all: Vec<Host>, names: &[String], session: &Session) -> Result<V
         hosts.extend(hosts.iter().all(|known| known.id != host.id).then_some(host));
     }
     hosts.sort_by_key(|host| Stage::of(host).is_none());
-    let blocked = |host: &Host, cause: String, remedy: &str| {
-        Err(Failure::new(Exit::Blocked, "HOST_OUT_OF_SERVICE", format!("host {}", host.name), cause)
-            .with_remedy(remedy))
-    };
     for host in &all {
         match (Stage::of(host), hosts.iter().any(|chosen| chosen.id == host.id)) {
             (None, true) if host.state != "up" => {
@@ -146,6 +142,11 @@ async fn select(all: Vec<Host>, names: &[String], session: &Session) -> Result<V
         }
     }
     Ok(hosts)
+}
+
+fn blocked<T>(host: &Host, cause: String, remedy: &str) -> Result<T, Failure> {
+    Err(Failure::new(Exit::Blocked, "HOST_OUT_OF_SERVICE", format!("host {}", host.name), cause)
+        .with_remedy(remedy))
 }
 
 /// The maintenance of one host.
@@ -199,6 +200,19 @@ impl Maintenance<'_> {
             self.await_ok_to_stop().await?;
         }
         record(host, Some(Stage::Draining), session).await?;
+        // Each run sets its label before it looks for others, so at most one of two concurrent runs goes on.
+        let is_busy =
+            |other: &&Host| other.id != host.id && Stage::of(other).is_some_and(|it| it != Stage::Done);
+        if Stage::of(host).is_none()
+            && let Some(other) = list(session).await?.hosts.iter().find(is_busy)
+        {
+            record(host, None, session).await?;
+            return blocked(
+                other,
+                "another run has begun its maintenance".to_owned(),
+                "wait until that run has ended",
+            );
+        }
         self.report("draining");
         let task = call!(session.client, HostServiceClient, drain, change(host.name.clone())).await?;
         wait::task(&session.client, TaskId(task.id), &self.object(), "draining").await?;

@@ -154,3 +154,24 @@ fn a_process_of_release_0_4_changes_its_link_and_is_fenced_within_a_short_recove
     assert!(guest.log()?.contains("the lease has expired"));
     guest.restarted(guest.acknowledged()?).map(drop)
 }
+
+#[test]
+fn maintenance_leaves_its_next_host_alone_if_another_run_has_begun() -> Result<()> {
+    let _turn = in_turn();
+    let pool = Pool::builder().timing(tests::Timing::Fast).start()?;
+    let (begun, marked) = (pool.dir().join("begun"), pool.dir().join("marked"));
+    let command =
+        format!("touch '{}'.$HOST; until [ -e '{}' ]; do sleep 0.1; done", begun.display(), marked.display());
+    let output = std::thread::scope(|scope| {
+        let run =
+            scope.spawn(|| pool.poolctl(&["host", "maintain", "h2", "h3", "--no-reboot", "--run", &command]));
+        let labelled = wait_for(PATIENCE, "the command runs", || Ok(begun.with_extension("h2").exists()))
+            .and_then(|()| pool.run("host label h1 rolling-maintenance=draining"));
+        fs::write(&marked, "")?;
+        labelled.and(run.join().unwrap())
+    })?;
+    assert!(output.expect_code(4)?.stderr.contains("another run has begun"));
+    assert!(!begun.with_extension("h3").exists());
+    assert!(!pool.run("host show h3")?.to_string().contains("rolling-maintenance"));
+    Ok(())
+}
