@@ -287,6 +287,11 @@ impl ObservedProcess {
         self.state == Some(ProcessState::Incoming) || (self.state == Some(ProcessState::Paused) && receives)
     }
 
+    /// Returns whether the source of a migration has its guest and volumes again.
+    pub(super) fn has_aborted(&self) -> bool {
+        matches!(self.migration, Some(ObservedMigration::Source { phase: SourcePhase::Aborted, .. }))
+    }
+
     pub(super) fn has_failed_as_target(&self) -> bool {
         self.target_phase() == Some(TargetPhase::Failed)
     }

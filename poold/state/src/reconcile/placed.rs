@@ -8,7 +8,7 @@ use super::{
     reports,
 };
 use crate::{
-    state::TransferPurpose,
+    state::{StartCause, TransferPurpose},
     workload::{DesiredRunState, Workload, WorkloadKind},
 };
 use types::{ProcessState, Subject, process::StopMode};
@@ -173,9 +173,12 @@ fn copy(workload: &Workload<'_>) -> Option<HostAction> {
 
 /// Returns whether the process has completed its start or incoming migration. This includes a VM that stays paused on
 /// the target, either on request or because post-copy lost its source. The pool must learn that such a VM has arrived;
-/// only then does the source's exit finish the migration and let the VM restart.
+/// only then does the source's exit finish the migration and let the VM restart. It also includes a paused VM that its
+/// source has taken back.
 fn runs(workload: &Workload<'_>, process: &ObservedProcess) -> bool {
     let stands_still = workload.wanted == DesiredRunState::Paused || process.is_starved();
     let is_paused = process.state == Some(ProcessState::Paused) && stands_still;
-    process.state == Some(ProcessState::Running) || (is_paused && process.has_arrived())
+    let is_back =
+        workload.vm().is_some_and(|vm| vm.start_cause == StartCause::Reclaim) && process.has_aborted();
+    process.state == Some(ProcessState::Running) || (is_paused && (process.has_arrived() || is_back))
 }

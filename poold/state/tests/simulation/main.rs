@@ -10,7 +10,7 @@
 //! Checked throughout: at most one instance of a VM runs (I1); no replica accepts a write below the epoch that it
 //! promised (I2); reads are never staler than earlier answers, and no call takes effect twice or after its rejection
 //! (I3); a volume's new owner has every acknowledged write (I4); saved memory is used once, with the matching disk
-//! (I8); and the state's own invariants hold after every entry.
+//! (I8); no VM waits without a problem and an alert (I11); and the state's own invariants hold after every entry.
 //!
 //! Checked at the end, once all faults are healed: every task has ended (I5), every VM that should run does (I6), and
 //! nothing is left over (I7).
@@ -28,6 +28,7 @@ mod q35;
 mod scenarios;
 mod storm;
 mod suspends;
+mod waits;
 mod world;
 
 use std::sync::Mutex;
@@ -49,6 +50,8 @@ struct HistoryStats {
     refused: usize,
     /// Number of guests that resumed from saved memory.
     recalled: usize,
+    /// Whether a VM waited so long that it needed a problem and an alert.
+    has_waited: bool,
 }
 
 fn play(seed: u64) -> Result<HistoryStats, String> {
@@ -58,7 +61,7 @@ fn play(seed: u64) -> Result<HistoryStats, String> {
     world.settle()?;
     let (taken_back, writes, fenced) = (world.taken_back, world.disks.writes, world.disks.fenced);
     let (refused, recalled) = (world.clients.refused(), world.disks.recalled());
-    Ok(HistoryStats { taken_back, writes, fenced, refused, recalled })
+    Ok(HistoryStats { taken_back, writes, fenced, refused, recalled, has_waited: world.waits.has_checked })
 }
 
 /// Returns the pool size, small by default so that faults and operations collide often. `SIM_HOSTS=64 SIM_VMS=2000
@@ -97,6 +100,7 @@ fn every_history_keeps_the_invariants_and_comes_to_rest() {
                                 all.fenced += one.fenced;
                                 all.refused += one.refused;
                                 all.recalled += one.recalled;
+                                all.has_waited |= one.has_waited;
                             }
                             Err(violation) => panic!("{violation}\nplay it again with SIM_SEED={seed}"),
                         };
@@ -111,11 +115,12 @@ fn every_history_keeps_the_invariants_and_comes_to_rest() {
         }
     });
     let (count, told) = (seeds.end - seeds.start, told.into_inner().unwrap());
-    let HistoryStats { taken_back, writes, fenced, refused, recalled } = told;
+    let HistoryStats { taken_back, writes, fenced, refused, recalled, has_waited } = told;
     assert!(count < SEEDS || taken_back > 0, "no history has a target that dies with a VM before it ran");
     assert!(count < SEEDS || (writes > 0 && fenced > 0), "no history has an old owner that is fenced");
     assert!(count < SEEDS || refused > 0, "no call of a client was refused");
     assert!(count < SEEDS || recalled > 0, "no suspended VM went on");
+    assert!(count < SEEDS || has_waited, "no VM had to wait");
     eprintln!(
         "{count} histories from seed {}: {taken_back} VMs went back to the source of their move, {writes} writes, {fenced} owners fenced, {refused} calls refused, {recalled} VMs went on with their memory",
         seeds.start

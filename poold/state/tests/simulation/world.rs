@@ -4,6 +4,7 @@ use super::backups::Backups;
 use super::clients::{Clients, Delivery};
 use super::disks::{Disks, Owner};
 use super::host::{Host, Key};
+use super::waits::Waits;
 use pool_state::{
     Command, Entry, EntryForm, Outcome, PoolState, Rejection, Seed, Timing,
     command::{
@@ -97,6 +98,7 @@ pub struct World {
     pub backups: Backups,
     /// Whether fault injection is active.
     pub has_faults: bool,
+    pub waits: Waits,
     violation: Option<String>,
     trace: Vec<String>,
 }
@@ -123,6 +125,7 @@ impl World {
             clients: Clients::new(seed),
             backups: Backups::default(),
             has_faults: false,
+            waits: Waits::default(),
             violation: None,
             trace: Vec::new(),
         };
@@ -308,6 +311,11 @@ impl World {
             self.tick();
             each_tick(self);
             self.check_single_copy();
+            if !self.has_quorum() {
+                self.waits.pause();
+            } else if let Some(silent) = self.waits.check(&self.committed, self.now_ms) {
+                self.violate(silent);
+            }
         }
     }
 

@@ -83,6 +83,8 @@ pub fn problem(state: &PoolState, vm: &Vm, now_ms: u64) -> Option<String> {
         .or_else(|| vm.problem.clone())
         .or_else(|| without_space(state, vm))
         .or_else(|| without_network(state, vm))
+        .or_else(|| stranded(state, vm))
+        .or_else(|| vm.placement.and_then(|_| without_disk(state, vm)))
         .or_else(has_failed)
         .or_else(reboots)
         .or_else(|| of_container(vm, now_ms))
@@ -136,6 +138,25 @@ fn without_network(state: &PoolState, vm: &Vm) -> Option<String> {
     Some(format!("its network {network} is missing at host {}: {}", host.name, unready.reason))
 }
 
+/// Returns the cause if a VM is due to boot on a host that can't run it.
+fn stranded(state: &PoolState, vm: &Vm) -> Option<String> {
+    let (problem, host) = (state.why_stranded(vm)?, state.host_name(vm.placement?));
+    Some(format!("it can't run on its host {host}: {problem}; no other host can run it"))
+}
+
+/// Returns the cause and remedy if a VM can't open a disk, or has lost one for good while it runs.
+fn without_disk(state: &PoolState, vm: &Vm) -> Option<String> {
+    if vm.is_reported_running() {
+        let (disk, name) = (&state.disk_after_power_loss(vm)?.name, &vm.name);
+        return Some(format!(
+            "its writes to {disk} are blocked, since every in-sync replica lost power; `poolctl vm reboot {name} --force` restarts it from the flushed data"
+        ));
+    }
+    let volume = state.missing_disk(vm)?;
+    let why = state.why_unavailable(volume).unwrap_or_default();
+    Some(format!("its disk {} can't be opened: {why}; see `poolctl volume health`", volume.name))
+}
+
 fn reasons(state: &PoolState, vm: &Vm) -> Vec<String> {
     let mut reasons = Vec::new();
     reasons.extend(hosts::wait(state, vm).or_else(|| vm.problem.clone()));
@@ -151,11 +172,7 @@ fn reasons(state: &PoolState, vm: &Vm) -> Vec<String> {
         None if vm.desired == Desired::Stopped => reasons.push("it is stopped".to_owned()),
         None => reasons.push("it has no host".to_owned()),
         Some(host) if host.state == HostState::Lost => reasons.extend(hosts::unmanaged(state, vm, host)),
-        Some(host) if state.is_stranded(vm) => {
-            let problem = state.why_stranded(vm).unwrap_or_default();
-            reasons
-                .push(format!("it can't run on its host {}: {problem}; no other host can run it", host.name));
-        }
+        Some(_) if state.is_stranded(vm) => reasons.extend(stranded(state, vm)),
         Some(host) => reasons.push(match vm.start_cause {
             StartCause::Operator => {
                 format!("it was started on {}, which had the most free capacity then", host.name)
@@ -168,16 +185,7 @@ fn reasons(state: &PoolState, vm: &Vm) -> Vec<String> {
             }
         }),
     }
-    if let Some(volume) = state.disk_after_power_loss(vm).filter(|_| vm.is_reported_running()) {
-        let (disk, name) = (&volume.name, &vm.name);
-        reasons.push(format!(
-            "its writes to {disk} are blocked, since every in-sync replica lost power; `poolctl vm reboot {name} --force` restarts it from the flushed data"
-        ));
-    }
-    if let Some(volume) = state.missing_disk(vm).filter(|_| !vm.is_reported_running()) {
-        let why = state.why_unavailable(volume).unwrap_or_default();
-        reasons.push(format!("its disk {} can't be opened: {why}", volume.name));
-    }
+    reasons.extend(without_disk(state, vm));
     if vm.failures > 0 {
         reasons.push(format!("consecutive failures after start: {}", vm.failures));
     }

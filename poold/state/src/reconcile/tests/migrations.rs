@@ -486,3 +486,13 @@ fn post_copy_outlasts_the_daemon_of_its_target_until_the_guest_is_fenced() {
     step.pool.plan();
     assert_ne!(step.pool.host_of(step.vm), Some(step.target));
 }
+
+#[test]
+fn a_paused_vm_that_was_given_back_is_reported() {
+    let mut step = Move::committed();
+    step.pool.state.vms.get_mut(&step.vm).unwrap().desired = crate::state::Desired::Paused;
+    step.pool.accept(MigrationCommand::MigrationReclaim { migration: step.id }.into());
+    let paused = ObservedProcess { state: Some(ProcessState::Paused), ..step.sends(SourcePhase::Aborted) };
+    let running = VmCommand::VmRunning { vm: step.vm, epoch: step.pool.epoch(step.vm) };
+    assert!(step.at_source(paused).contains(&HostAction::Report(running.into())));
+}
