@@ -55,7 +55,7 @@ if [ "$1" = libvirt ]; then
     program boot <<< 'virsh start web'
 else
     # Debian has no Proxmox VE. This is QEMU with Proxmox's paths, device IDs and PCI addresses, and a disk
-    # in the style of each of its versions 9 and 8.
+    # in the style of each of its versions 9 and 8. Paths are absolute, because a daemonized QEMU changes to the root directory.
     mkdir -p /etc/pve/qemu-server
     cp 100.conf /etc/pve/qemu-server
     program kvm <<< "exec '$4' -L /usr/share/seabios \"\$@\""
@@ -64,11 +64,11 @@ else
 cd /var/images
 kvm -daemonize -pidfile /run/qemu-server/100.pid -qmp unix:/run/qemu-server/100.qmp,server=on,wait=off \
     -nodefaults -display none -m 384 -serial file:console \
-    -drive if=pflash,format=raw,readonly=on,file=/usr/share/OVMF/OVMF_CODE_4M.fd -drive if=pflash,format=raw,id=drive-efidisk0,file=vars.raw \
-    -object throttle-group,id=limits -blockdev qcow2,node-name=root,file.driver=file,file.filename=root.qcow2 \
+    -drive if=pflash,format=raw,readonly=on,file=/usr/share/OVMF/OVMF_CODE_4M.fd -drive if=pflash,format=raw,id=drive-efidisk0,file=$PWD/vars.raw \
+    -object throttle-group,id=limits -blockdev qcow2,node-name=root,file.driver=file,file.filename=$PWD/root.qcow2 \
     -blockdev throttle,node-name=drive-scsi0,throttle-group=limits,file=root \
     -device virtio-scsi-pci -device scsi-hd,drive=drive-scsi0,id=scsi0,bootindex=100 \
-    -drive if=none,id=drive-virtio1,format=raw,discard=unmap,file=data.raw -object iothread,id=io -device virtio-blk-pci,drive=drive-virtio1,id=virtio1,iothread=io \
+    -drive if=none,id=drive-virtio1,format=raw,discard=unmap,file=$PWD/data.raw -object iothread,id=io -device virtio-blk-pci,drive=drive-virtio1,id=virtio1,iothread=io \
     -netdev user,id=net0,restrict=on -device virtio-net-pci,netdev=net0,addr=0x12,romfile= "$@"
 SCRIPT
     program monitor <<'SCRIPT'
@@ -79,7 +79,7 @@ SCRIPT
     # Like `qm snapshot --vmstate 1`, this saves the dirty bitmaps with the memory.
     program snapshot <<'SCRIPT'
 set -e; cd /var/images
-monitor stop; monitor migrate_set_capability dirty-bitmaps on; monitor migrate -d 'exec:cat>memory'
+monitor stop; monitor migrate_set_capability dirty-bitmaps on; monitor migrate -d "exec:cat>$PWD/memory"
 until monitor info migrate | grep -q completed; do sleep 0.1; done
 mkdir snapshot; cp root.qcow2 data.raw vars.raw snapshot
 monitor cont
@@ -88,7 +88,7 @@ SCRIPT
 set -e; cd /var/images
 monitor quit; while [ -e /run/qemu-server/100.pid ]; do sleep 0.1; done
 cp snapshot/* .
-boot -incoming 'exec:cat memory'
+boot -incoming "exec:cat $PWD/memory"
 while monitor info status | grep -q inmigrate; do sleep 0.1; done
 monitor cont
 SCRIPT
