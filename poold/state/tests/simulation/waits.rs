@@ -1,5 +1,6 @@
 //! Checks that no VM waits in silence: one that makes no progress towards its wanted state shows a problem, and an alert is pending.
 
+use super::world::World;
 use pool_state::{
     PoolState,
     alerts::{AlertView, conditions},
@@ -20,14 +21,20 @@ pub struct Waits {
     pub has_checked: bool,
 }
 
-impl Waits {
-    /// Forgets all waits. Without a quorum the state can't change, and the hosts raise `no-quorum`.
-    pub fn pause(&mut self) {
-        self.steps.clear();
+impl World {
+    pub fn check_waits(&mut self) {
+        if !self.has_quorum() {
+            // Without a quorum the state can't change, and the hosts raise `no-quorum`.
+            self.waits.steps.clear();
+        } else if let Some(silent) = self.waits.check(&self.committed, self.now_ms) {
+            self.violate(silent);
+        }
     }
+}
 
+impl Waits {
     /// Returns a description of a VM that has waited in silence for too long.
-    pub fn check(&mut self, state: &PoolState, now_ms: u64) -> Option<String> {
+    fn check(&mut self, state: &PoolState, now_ms: u64) -> Option<String> {
         let mut known = std::mem::take(&mut self.steps);
         for vm in state.vms.values() {
             let Some(step) = step(state, vm) else { continue };

@@ -311,11 +311,7 @@ impl World {
             self.tick();
             each_tick(self);
             self.check_single_copy();
-            if !self.has_quorum() {
-                self.waits.pause();
-            } else if let Some(silent) = self.waits.check(&self.committed, self.now_ms) {
-                self.violate(silent);
-            }
+            self.check_waits();
         }
     }
 
