@@ -249,8 +249,9 @@ pub async fn run(
     tasks.spawn(poold_host::health::links::run(context.clone()));
     tasks.spawn(replica.handovers());
     tasks.spawn(networks.run(supervisor.clone(), lease.clone()));
+    let workers = lease::WorkerProbe::new(tokio::runtime::Handle::current());
     tasks.spawn_on(
-        lease::run_client(context.clone(), supervisor.clone(), leader.clone(), lease, boot_id),
+        lease::run_client(context.clone(), supervisor.clone(), leader.clone(), lease, boot_id, workers),
         &control,
     );
     tasks.spawn(workloads::run(Arc::new(executor)));

@@ -4,7 +4,7 @@ use super::held::Lease;
 use proto::v1::lease_service_client::LeaseServiceClient;
 use storage::LeaseGrant;
 
-use super::{LeaderHandle, fencing};
+use super::{LeaderHandle, WorkerProbe, fencing};
 use crate::supervisor::{ProcessKey, ProcessStatus, ProcessView, Supervisor};
 use pool_state::lease::{HostLease, HostLeaseEvent};
 use pool_state::state::Unfenced;
@@ -20,6 +20,9 @@ use tokio::sync::{mpsc, watch};
 
 /// Maximum number of lease renewals in flight. Several are allowed so that a slow response does not delay the next one.
 const RENEWALS_MAX: usize = 16;
+
+/// Number of renewal intervals for which the daemon's other threads may hang before it gives up its lease.
+const HUNG_RENEWALS_MAX: u64 = 90;
 
 /// Handle of the lease client. Clones share their state.
 #[derive(Clone, Default)]
@@ -80,9 +83,10 @@ pub async fn run_client(
     leader: LeaderHandle,
     client: LeaseClient,
     boot_id: String,
+    workers: WorkerProbe,
 ) {
     tokio::join!(
-        renew_task(&context, &supervisor, &leader, &client, &boot_id),
+        renew_task(&context, &supervisor, &leader, &client, &boot_id, workers),
         pass_task(&context, &supervisor, &client),
         fencing::run(&context, &supervisor, &client.lease, client.routers.subscribe())
     );
@@ -94,6 +98,7 @@ async fn renew_task(
     leader: &LeaderHandle,
     client: &LeaseClient,
     boot_id: &str,
+    mut workers: WorkerProbe,
 ) {
     let Some(timing) = context.timing().await else { return };
     if context.shutdown.run_until_cancelled(super::machine::await_fencing(context)).await.is_none() {
@@ -103,7 +108,7 @@ async fn renew_task(
     let mut lease = HostLease::new(&timing);
     let mut ticks = PollTimer::every(Duration::from_millis(timing.lease_renew_ms));
     let (answers, mut answered) = mpsc::channel(RENEWALS_MAX);
-    let mut refusals = 0_u64;
+    let (mut refusals, mut is_hung) = (0_u64, false);
     loop {
         let retry = lease.retry_ns(boottime_ns()).map_or(Duration::MAX, Duration::from_nanos);
         tokio::select! {
@@ -123,6 +128,16 @@ async fn renew_task(
         }
         _ = tokio::time::timeout(retry, ticks.next()) => {}
         () = context.shutdown.cancelled() => return}
+        let was_hung = is_hung;
+        is_hung = workers.delay() > Duration::from_millis(HUNG_RENEWALS_MAX * timing.lease_renew_ms);
+        if is_hung {
+            if !was_hung {
+                tracing::error!("the daemon hangs, so it stops renewing its lease; restart poold");
+            }
+            // A retry may be due at once.
+            ticks.next().await;
+            continue;
+        }
         let Ok(answer) = answers.clone().try_reserve_owned() else { continue };
         let request = renewal(context, supervisor, boot_id);
         let (context, leader) = (context.clone(), leader.clone());

@@ -26,7 +26,9 @@ mod held;
 mod leader;
 mod machine;
 mod service;
+mod workers;
 
 pub use client::{LeaseClient, run_client};
 pub use leader::{LeaderHandle, leader_tasks};
 pub use service::LeaseApi;
+pub use workers::WorkerProbe;

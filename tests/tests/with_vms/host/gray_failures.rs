@@ -271,3 +271,15 @@ fn blocked_workers_cost_no_lease_and_no_election() -> Result<()> {
 fn workers_that_are_blocked_for_a_minute_cost_no_lease_and_no_election() -> Result<()> {
     outlasts_blocked_workers(Timing::Default, 60)
 }
+
+#[test]
+#[ignore = "waits until the daemon gives up: `cargo xtask test --long`"]
+fn a_daemon_whose_workers_stay_blocked_is_declared_down_until_they_run_again() -> Result<()> {
+    let _turn = mostly_idle();
+    let pool = Pool::builder().timing(Timing::Fast).injection(Injection::Faults).start()?;
+    let host = pool.host(2);
+    host.inject("work block 35000")?;
+    pool.wait_host_state(host.name(), "lost", PATIENCE)?;
+    assert!(std::fs::read_to_string(host.log_path())?.contains("the daemon hangs"));
+    pool.wait_hosts_up()
+}
