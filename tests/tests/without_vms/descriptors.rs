@@ -179,6 +179,9 @@ fn the_imported_variables_decide_on_secure_boot_whatever_the_descriptor_suggests
         "Secure Boot on",
     )?;
     assert_eq!(shell(&pool, &format!("{given} -o json"))?.ok()?.json()?["pc"]["secure_boot"], true);
+    let other = "echo '{kind: Vm, name: desk, pc: {firmware_volume: plain}}' | poolctl apply -f -";
+    shell(&pool, &format!("poolctl volume import plain vm/vars.raw; {other}"))?.ok()?;
+    assert_eq!(pool.vm("desk")?["pc"]["secure_boot"], false);
     let keys_between_passes = "poolctl vm import vm/web.xml --net lan --warm; cp keys/vars.raw vm; poolctl vm import vm/web.xml --warm";
     shell(&pool, keys_between_passes)?.ok()?;
     assert_eq!(pool.vm("web")?["pc"]["secure_boot"], true);

@@ -25,7 +25,8 @@ pub(crate) fn recover_on(spare: &Pool, target: &Folder) -> Result<()> {
         state.display(),
         host.address()
     );
-    spare.poold_at(0, &line.split(' ').collect::<Vec<_>>())?.ok()?;
+    let plan = spare.poold_at(0, &line.split(' ').collect::<Vec<_>>())?.ok()?;
+    assert!(format!("{plan:?}").contains("user admin: valid as in the backup"), "{plan:?}");
     for (key, value) in config.lines().filter_map(|line| line.split_once(" = ")) {
         if ["guest_dir", "qemu", "qemu_accelerator"].contains(&key) {
             host.configure(key, value.trim_matches('"'))?;
@@ -110,5 +111,19 @@ fn empty_hosts_a_target_and_its_key_bring_the_whole_pool_back() -> Result<()> {
     run_all(&spare, "backup plan run all")?;
     assert_eq!(spare.items(&["backup", "list", "web"])?[1]["kept"], json!(["before recovery"]));
     assert!(back_up(&pool, "web").is_err());
+    Ok(())
+}
+
+#[test]
+fn a_restore_of_everything_fails_if_a_disk_has_a_later_backup_than_its_vm() -> Result<()> {
+    let _turn = in_turn();
+    let (pool, spare) = (one_host()?, one_host()?);
+    let target = Folder::add(&pool)?;
+    pool.import_probe()?;
+    run_all(&pool, "volume create data --size 1MiB
+         vm create db --kernel probe --vcpus 1 --memory 32MiB --disk data; backup run vm/db; backup run volume/data")?;
+    target.add_existing(&spare)?;
+    spare.refuses("backup restore --all", "volume data has a later backup than its VM")?;
+    assert_eq!(spare.vm("db")?["state"], "stopped");
     Ok(())
 }

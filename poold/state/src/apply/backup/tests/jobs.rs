@@ -1,7 +1,7 @@
 //! Tests of targets, attempts and the reports of jobs.
 
 use super::*;
-use crate::command::{FoundRepository, HostCommand, VmCommand};
+use crate::command::{AlertCommand, FoundRepository, HostCommand, VmCommand};
 use types::backup::BackupContent;
 
 #[test]
@@ -177,4 +177,23 @@ fn the_repository_of_a_deleted_vm_stays_until_it_is_empty() {
     pool.settled(pool.state.backup_upkeep(pool.now_ms).remove(0));
     pool.succeed(pool.assigned()[0]);
     assert!(pool.state.backup_repositories.is_empty());
+}
+
+#[test]
+fn a_raised_alert_for_a_failed_backup_outlasts_the_loss_of_its_target() {
+    let (mut pool, vm) = with_vm();
+    let attempt = pool.begin_backup(vm);
+    let attempt = pool.job(attempt).current();
+    pool.settled(BackupCommand::Failed { attempt, problem: "no such folder".into(), retry: false });
+    let found = conditions(&pool.state, &AlertView::default()).into_iter().map(|condition| (condition, 0));
+    let alerts = crate::alerts::next(&pool.state.alerts, &Vec::from_iter(found), HOUR_MS, false);
+    pool.accept(AlertCommand::SetAlerts { alerts }.into());
+    for host in pool.hosts() {
+        pool.settled(BackupCommand::ReportReach {
+            target: pool.target(),
+            host,
+            problem: Some("gone".into()),
+        });
+    }
+    assert_eq!(pool.backup_alerts(), ["failed backup target nas", "failed vm web"]);
 }
