@@ -2,7 +2,7 @@ import type { Browser } from "playwright-core";
 import { afterAll, beforeAll, type TestContext, test } from "vitest";
 import { accessibilityViolations, launch, visit } from "./browser.ts";
 
-/** How the pages show the pool's answers. `actions/consequences.ts` checks the answers of real hosts. */
+/** How the pages show the pool's answers. `actions/consequences.ts` and `decisions.spec.ts` use real hosts. */
 
 let browser: Browser;
 beforeAll(async () => {

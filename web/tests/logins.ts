@@ -89,6 +89,13 @@ export async function logsInAtAProvider(browser: Browser, admin: Page): Promise<
   await dialog.getByLabel("Role").selectOption("admin");
   await click(dialog, "Save");
   await admin.getByRole("row", { name: "it admin" }).waitFor();
+  // Another user adds a mapping while the form is open.
+  await click(admin, "Configure");
+  poolctl("oidc", "set", "--map", "it=admin", "--map", "audit=viewer");
+  await dialog.getByLabel("Group", { exact: true }).first().fill("ops");
+  await click(dialog, "Save");
+  await admin.getByRole("row", { name: "ops admin" }).waitFor();
+  await admin.getByRole("row", { name: "audit viewer" }).waitFor();
 
   const page = await openHost(browser, new URL("/hosts", admin.url()).href);
   // The mock has no login page. It signs the claims that it is given, and returns the callback's query string.
@@ -97,7 +104,7 @@ export async function logsInAtAProvider(browser: Browser, admin: Page): Promise<
     const claims = {
       sub: "1",
       preferred_username: "dave",
-      groups: ["it"],
+      groups: ["ops"],
       auth_time: Math.floor(Date.now() / 1000),
     };
     provider.stdin.write(`${JSON.stringify({ url, claims })}\n`);

@@ -54,12 +54,18 @@ export const poolctl = (...words: string[]): string =>
     stdio: "pipe",
   });
 
+/** Starts `poolctl web`. Its address works once. */
+export async function startProxy(): Promise<{ started: ChildProcess; address: string }> {
+  const started = spawn(env("POOL_POOLCTL"), ["--config", env("POOL_CONFIG"), "web"], { stdio: "pipe" });
+  const [address] = await once(createInterface(started.stdout), "line");
+  return { started, address };
+}
+
 /** Opens the console's connection through a new `poolctl web`. */
 export async function openPool(): Promise<void> {
   closePool();
-  const started = spawn(env("POOL_POOLCTL"), ["--config", env("POOL_CONFIG"), "web"], { stdio: "pipe" });
+  const { started, address } = await startProxy();
   proxy = started;
-  const [address] = await once(createInterface(started.stdout), "line");
   const welcome = await fetch(address);
   const cookie = welcome.headers.get("set-cookie")?.split(";")[0] ?? "";
   const secret = /data-secret="(.*?)"/.exec(await welcome.text())?.[1] ?? "";

@@ -49,6 +49,10 @@ export function access(): void {
     await counted(User.savePassword)("", "correct horse battery", "", meta());
     await counted(User.saveTotp)(secret, codeOf(secret), "", meta());
     expect(await user("admin")()).toMatchObject({ hasPassword: true, hasTotp: true });
+    // The password dialog names this as the way to reset a lost second factor.
+    await User.savePassword("", "", "", meta());
+    await User.savePassword("", "correct horse battery", "", meta());
+    expect(await user("admin")()).toMatchObject({ hasPassword: true, hasTotp: false });
   });
 
   test("the certificate authority is replaced", async () => {

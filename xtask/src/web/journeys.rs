@@ -74,12 +74,13 @@ pub fn check(programs: &Path) -> Result<()> {
     real_pool(programs)
 }
 
-/// Runs the browser tests of `cargo xtask test --long`: against an in-memory pool, including cases that other tests
+/// Runs the browser tests of `cargo xtask test --long`: pages of real hosts, and of an in-memory pool, including cases that other tests
 /// also cover, then the slow actions against real hosts. Without KVM, the journeys that [`check`] skips run emulated.
 pub fn check_at_length(programs: &Path) -> Result<()> {
     if !is_ready()? {
         return Ok(());
     }
+    actions::decisions(programs)?;
     build::run(journeys(&[]).env("LONG", "1"))?;
     actions::run(programs, true)?;
     if kvm_is_missing().is_some() { real_pool(programs) } else { Ok(()) }
