@@ -162,7 +162,9 @@ test("an ended migration has one duration, and does not say where the VM runs", 
   expect(await page.getByText("running here").count()).toBe(0);
   await follow("Activity");
   await button("Migrations").click();
-  expect(await page.locator("[data-head=Duration]").first().innerText()).toBe(total);
+  // The list can learn of the end later than the migration's page.
+  const ended = page.getByRole("row", { name: /^mig-.*done/ }).first();
+  await expect.poll(() => ended.locator("[data-head=Duration]").innerText(), { timeout: 30_000 }).toBe(total);
   await button("Audit log").click();
   await page.getByLabel("Search activity").fill("nothing like this");
   await sees("No matching audit records.");
