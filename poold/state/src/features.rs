@@ -13,7 +13,10 @@
 
 use crate::{
     GovernRejection, PoolState, Rejection,
-    command::{BackupCommand, Command, FirewallCommand, NetworkCommand, RestoredVm, UserCommand, VmCommand},
+    command::{
+        BackupCommand, Command, FirewallCommand, MigrationCommand, NetworkCommand, RestoredVm, UserCommand,
+        VmCommand,
+    },
     limits::{TEMPLATES_MAX, TEMPLATES_WITH_IMAGES_MAX, VM_DISKS_MAX, VM_MMIO_DISKS_MAX},
     replay::OldRule,
     spec::{PciBus, VmSpec},
@@ -120,6 +123,7 @@ impl Command {
             Self::Network(NetworkCommand::CreatePrivate { change, .. }) if !change.owner.is_empty() => {
                 Some(Feature::FaithfulCopies)
             }
+            Self::Migration(MigrationCommand::MigrationSourceEnded { .. }) => Some(Feature::SilentHosts),
             Self::User(UserCommand::RotateUser { keeps_access: true, .. }) => Some(Feature::RevokingRotation),
             _ => self.at_level_7().map(|_| Feature::CombinedVmOptions),
         }

@@ -77,6 +77,8 @@ pub enum MigrationCommand {
     },
     /// Aborts an armed migration.
     MigrationWithdraw { migration: MigrationId, proof: AbortProof, reason: String },
+    /// Reports that the source's VM process has ended during post-copy. Only the target knows whether all pages arrived.
+    MigrationSourceEnded { migration: MigrationId },
 }
 
 /// The last sequence that a migration's source wrote to a volume.

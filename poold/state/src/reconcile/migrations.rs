@@ -126,6 +126,10 @@ impl HostReconciler<'_> {
         let process = self.process(migration.source_key()).filter(|process| process.is_live());
         let arrived = self.state.vms.get(&migration.vm).is_some_and(Vm::is_reported_running);
         let Some(process) = process else {
+            if self.state.is_filling(migration) {
+                let ended = MigrationCommand::MigrationSourceEnded { migration: id };
+                return (!migration.has_source_ended).then(|| report(ended));
+            }
             // The source process is gone, and the migration's statistics with it. Finish the migration without them
             // once the VM runs on the target.
             return arrived.then(|| report(MigrationCommand::MigrationDone { migration: id, record: None }));
@@ -226,7 +230,7 @@ impl HostReconciler<'_> {
     }
 
     fn has_source(&self, migration: &Migration) -> bool {
-        self.state.hosts.get(&migration.source).is_some_and(Host::is_up)
+        !migration.has_source_ended && self.state.hosts.get(&migration.source).is_some_and(Host::is_up)
     }
 
     /// Returns the report that a post-copy guest has all its pages, if the source's daemon can't make it.
@@ -245,7 +249,7 @@ impl HostReconciler<'_> {
         let migration = self.state.migrations.get(migration).filter(|it| it.is_running());
         let is_over = migration.is_none_or(|it| self.state.is_filling(it) && !self.has_source(it));
         match phase {
-            // Treat missing pages as lost only after the migration has ended or its source host is down. Until then the
+            // Treat missing pages as lost only after the migration has ended or its source is gone. Until then the
             // source process stays alive, however long post-copy takes.
             TargetPhase::Starved if is_over => {
                 Some("the source of its migration ended before all of its memory was transferred".to_owned())

@@ -399,6 +399,6 @@ fn a_guest_whose_source_dies_before_all_of_its_pages_are_there_boots_anew() -> R
     assert!(after.errors.is_empty() && after.disk_counter >= before.acked, "{before:?} → {after:?}");
     wait_one_process(&pool)?;
     let record = pool.items(&["migration", "list"])?.pop().context("the move is listed")?;
-    assert_ne!(record["outcome"], "running", "{record}");
+    assert_eq!(record["outcome"], "failed", "{record}");
     Ok(())
 }

@@ -41,6 +41,7 @@ impl Change<'_> {
             MigrationCommand::MigrationDone { migration, record } => {
                 self.migration_done(*migration, record.as_deref())
             }
+            MigrationCommand::MigrationSourceEnded { migration } => self.migration_source_ended(*migration),
             MigrationCommand::BeginMigration { migration } => self.begin_queued(*migration),
             MigrationCommand::CancelMigration { migration } => self.cancel_migration(*migration),
         }

@@ -3,11 +3,11 @@
 //! The two processes need no daemon, so such a migration outlasts the verdict that either host is down. Ending it would make
 //! the source's daemon destroy the only copy of the missing pages. It is done when a process reports that all have arrived.
 
-use crate::apply::Change;
+use crate::apply::{Applied, Change};
 use crate::features::Feature;
 use crate::rejection::Rejection;
-use crate::state::{Migration, MigrationOutcome, PoolState, Vm, host_down_text};
-use types::VmId;
+use crate::state::{Migration, MigrationOutcome, MigrationPhase, PoolState, Vm, host_down_text};
+use types::{MigrationId, VmId};
 
 impl PoolState {
     /// Returns whether the guest of a migration runs on the target, and may still lack pages.
@@ -26,6 +26,12 @@ impl PoolState {
 }
 
 impl Change<'_> {
+    pub(crate) fn migration_source_ended(&mut self, id: MigrationId) -> Applied {
+        self.check_phase(id, &[MigrationPhase::Committed])?;
+        self.migration_mut(id)?.has_source_ended = true;
+        self.migration_outcome(id)
+    }
+
     /// Ends the post-copy migration, if any, of a VM that has ended with its host.
     pub(crate) fn fail_post_copy(&mut self, id: VmId) -> Result<(), Rejection> {
         let Some(migration) = self.state.filling_migration(self.state.vm(id)?) else { return Ok(()) };

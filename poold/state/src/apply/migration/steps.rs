@@ -97,6 +97,7 @@ impl Change<'_> {
                 source_process,
                 handed: Vec::new(),
                 handover: None,
+                has_source_ended: false,
                 phase,
                 outcome: MigrationOutcome::Running,
                 error: None,

@@ -474,6 +474,22 @@ fn post_copy_outlasts_the_daemon_of_its_source_and_ends_as_the_target_reports() 
 }
 
 #[test]
+fn post_copy_whose_source_process_ended_is_done_only_if_all_pages_arrived() {
+    for (phase, outcome) in
+        [(TargetPhase::Resumed, MigrationOutcome::Done), (TargetPhase::Starved, MigrationOutcome::Failed)]
+    {
+        let mut step = Move::filling();
+        let ended = report(&step.pool, step.source, &[]);
+        step.pool.accept(ended);
+        assert_eq!(actions(&step.pool, step.source, &[]), [], "it is reported once");
+        assert_eq!(step.at_target(step.receives(TargetPhase::Filling)), []);
+        let end = report(&step.pool, step.target, &[step.receives(phase)]);
+        step.pool.accept(end);
+        assert_eq!(step.pool.migration(step.id).outcome, outcome);
+    }
+}
+
+#[test]
 fn post_copy_outlasts_the_daemon_of_its_target_until_the_guest_is_fenced() {
     let mut step = Move::filling();
     let vms = [(step.vm, step.pool.epoch(step.vm))].into();

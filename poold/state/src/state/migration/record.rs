@@ -71,6 +71,9 @@ pub struct Migration {
     /// `None` if the guest stays paused until the commit.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub handover: Option<Handover>,
+    /// Whether the source's VM process ended during post-copy.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_source_ended: bool,
 }
 
 /// The reason why a VM is migrated.
