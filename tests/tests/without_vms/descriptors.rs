@@ -179,9 +179,11 @@ fn the_imported_variables_decide_on_secure_boot_whatever_the_descriptor_suggests
         "Secure Boot on",
     )?;
     assert_eq!(shell(&pool, &format!("{given} -o json"))?.ok()?.json()?["pc"]["secure_boot"], true);
-    let other = "echo '{kind: Vm, name: desk, pc: {firmware_volume: plain}}' | poolctl apply -f -";
-    shell(&pool, &format!("poolctl volume import plain vm/vars.raw; {other}"))?.ok()?;
-    assert_eq!(pool.vm("desk")?["pc"]["secure_boot"], false);
+    let to_uefi = "poolctl vm create old --disk 1MiB --vcpus 1 --memory 256MiB --machine q35 --firmware bios
+        poolctl volume import signed keys/vars.raw
+        echo '{kind: Vm, name: old, pc: {firmware: uefi, firmware_volume: signed}}' | poolctl apply -f -";
+    shell(&pool, to_uefi)?.ok()?;
+    assert_eq!(pool.vm("old")?["pc"]["secure_boot"], true);
     let keys_between_passes = "poolctl vm import vm/web.xml --net lan --warm; cp keys/vars.raw vm; poolctl vm import vm/web.xml --warm";
     shell(&pool, keys_between_passes)?.ok()?;
     assert_eq!(pool.vm("web")?["pc"]["secure_boot"], true);
