@@ -1,4 +1,6 @@
 # The workload of the imported guest. Like most servers, it configures its NIC by the name that it had at the first boot.
+# It starts beside the shell on the console, so its messages would end up in the output of commands.
+exec > /dev/null 2>&1
 /lib/systemd/systemd-udevd --daemon
 udevadm trigger --subsystem-match=net --action=add
 while ls /sys/class/net | grep -q ^eth; do sleep 0.1; done
