@@ -5,6 +5,7 @@ use bytes::Bytes;
 use http_body_util::{BodyExt as _, Full, Limited};
 use prost::Message as _;
 use proto::limits::GRPC_MESSAGE_BYTES_MAX;
+use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::http::Request;
 use tonic::codegen::http::request::Parts;
@@ -61,13 +62,13 @@ impl BufferedRequest {
     /// Reads a request's whole body into memory.
     ///
     /// # Errors
-    /// The body is interrupted or exceeds the gRPC message limit; the error value holds only the request head.
-    #[expect(clippy::result_large_err, reason = "both cases have the same type")]
-    pub async fn read(request: Request<Body>) -> Result<Self, Self> {
+    /// The body is interrupted or exceeds the gRPC message limit; the error holds the request's head and the cause.
+    #[expect(clippy::result_large_err, reason = "both cases hold a request")]
+    pub async fn read(request: Request<Body>) -> Result<Self, (Self, Status)> {
         let (parts, body) = request.into_parts();
         match Limited::new(body, GRPC_MESSAGE_BYTES_MAX).collect().await {
             Ok(content) => Ok(Self { parts, content: content.to_bytes() }),
-            Err(_) => Err(Self { parts, content: Bytes::new() }),
+            Err(cause) => Err((Self { parts, content: Bytes::new() }, Status::from_error(cause))),
         }
     }
 

@@ -26,6 +26,7 @@ use tonic::{Code, Status};
 use tower::{Layer, Service};
 
 mod catch_up;
+pub(crate) mod field_limit;
 mod granting;
 mod revocation;
 mod scoped;
@@ -428,6 +429,9 @@ where
             Ok(reader) => reader,
             Err(status) => return Either::Right(Box::pin(ready(Ok(status.into_http())))),
         };
+        // Hosts report whole inventories to each other.
+        let is_internal = access_of(request.uri().path()) == Some(Access::Host);
+        let request = if is_internal { request } else { field_limit::apply(request) };
         let Some(mut reader) = reader else { return Either::Left(self.inner.call(request)) };
         let consensus = self.consensus.clone();
         let scope = reader.scope.labels.clone();

@@ -15,7 +15,7 @@
 //! are not recorded below the feature level that introduced them.
 
 use crate::access::{Access, access_of};
-use crate::descriptors::API;
+use crate::descriptors::method_at;
 use futures::future::{BoxFuture, Either};
 use pool_state::state::Role;
 use pool_state::state::request::{binding, client_id};
@@ -104,8 +104,7 @@ fn bind_request_id(
     let message = &request.content()[FRAME_BYTES..];
     // The entries of a map have no fixed order in Protobuf, so a retry may differ in its bytes.
     let canonical = || {
-        let (service, name) = path[1..].split_once('/')?;
-        let method = API.get_service_by_name(service)?.methods().find(|it| it.name() == name)?;
+        let method = method_at(path)?;
         let mut json = serde_json::to_value(DynamicMessage::decode(method.input(), message).ok()?).ok()?;
         json.sort_all_objects();
         Some(format!("{path} {json}"))
@@ -224,9 +223,14 @@ where
     B: Default,
 {
     let path = request.uri().path().to_owned();
-    let Ok(mut whole) = BufferedRequest::read(request).await else {
-        let text = format!("the request was interrupted, or has more than {GRPC_MESSAGE_BYTES_MAX} bytes");
-        return Ok(Status::invalid_argument(text).into_http());
+    let mut whole = match BufferedRequest::read(request).await {
+        Ok(whole) => whole,
+        Err((_, cause)) if cause.code() == Code::OutOfRange => return Ok(cause.into_http()),
+        Err(_) => {
+            let text =
+                format!("the request was interrupted, or has more than {GRPC_MESSAGE_BYTES_MAX} bytes");
+            return Ok(Status::invalid_argument(text).into_http());
+        }
     };
     if let Err(status) = bind_request_id(&mut whole, &path, &consensus.unfiltered(), &asker) {
         return Ok(status.into_http());

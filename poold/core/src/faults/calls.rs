@@ -147,7 +147,7 @@ where
     tokio::time::sleep(delay).await;
     let Some(later) = repetition else { return service.call(request).await };
     // If the caller disconnected or the request is too large, pass on an empty body, which the service rejects.
-    let whole = BufferedRequest::read(request).await.unwrap_or_else(|head| head);
+    let whole = BufferedRequest::read(request).await.unwrap_or_else(|(head, _)| head);
     let (first, second, again) = (whole.request(), whole.request(), service.clone());
     tokio::spawn(async move {
         tokio::time::sleep(later).await;

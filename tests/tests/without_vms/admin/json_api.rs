@@ -384,3 +384,31 @@ fn requests_get_exactly_what_they_name(pool: &Pool, admin: &Client) -> Result<()
     assert_eq!(Client::new(pool, vec![header]).post("VmService/Set", &other)?.json(200)?["name"], "two");
     Ok(())
 }
+
+#[test]
+fn a_list_of_a_million_entries_is_refused_before_it_is_decoded() -> Result<()> {
+    use proto::v1::{self, dry_run_service_client::DryRunServiceClient, vm_service_client::VmServiceClient};
+    let _turn = in_turn();
+    let pool = Pool::builder().hosts(1).start()?;
+    let daemon = pool.host(0).daemon().context("the daemon runs")?;
+    let before = daemon.peak_rss_bytes()?;
+
+    let body = format!(r#"{{"change_nics": [{}]}}"#, vec!["{}"; 1_000_000].join(","));
+    let refusal =
+        Client::with_certificate(&pool)?.post_file("VmService/Set", "--http1.1", &body)?.json(413)?;
+    let request = v1::SetVmRequest { change_nics: vec![Default::default(); 1_000_000], ..Default::default() };
+    let calls = vec![v1::DryRunCall { method: "VmService/Set".to_owned(), request: request.encode_to_vec() }];
+    tokio::runtime::Runtime::new()?.block_on(async {
+        let channel = test_clients::api::connect(&pool.admin_config().to_string_lossy()).await?.remove(0);
+        let status =
+            VmServiceClient::new(channel.clone()).set(request).await.err().context("it is refused")?;
+        assert_eq!(refusal["message"], status.message());
+        let dry_run = DryRunServiceClient::new(channel).run(v1::DryRunRequest { calls }).await?.into_inner();
+        assert_eq!(refusal["message"], dry_run.refusals[0].message);
+        anyhow::Ok(())
+    })?;
+    let growth = daemon.peak_rss_bytes()? - before;
+    eprintln!("the daemon's peak memory grew by {} MiB", growth >> 20);
+    ensure!(growth < 64 << 20, "the daemon's peak memory grew by {growth} bytes");
+    Ok(())
+}

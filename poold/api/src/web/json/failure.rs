@@ -3,7 +3,7 @@
 use super::response_of;
 use crate::rpc::refusals::DONE_BEFORE;
 use crate::web::http_errors::{code_of, error_json};
-use poold_core::status::detailed;
+use poold_core::status::{detailed, reason};
 use tonic::body::Body;
 use tonic::codegen::http::{HeaderValue, Method, Response, StatusCode, header};
 use tonic::{Code, Status};
@@ -22,10 +22,11 @@ pub struct Failure {
 
 impl From<Status> for Failure {
     fn from(status: Status) -> Self {
-        // The upload endpoint gives these four codes a meaning of its own.
+        // The upload endpoint gives these codes a meaning of its own.
         let http = match status.code() {
             Code::Aborted => StatusCode::CONFLICT,
             Code::ResourceExhausted => StatusCode::TOO_MANY_REQUESTS,
+            Code::OutOfRange if reason(&status) == "REQUEST_TOO_LARGE" => StatusCode::PAYLOAD_TOO_LARGE,
             Code::Unimplemented => StatusCode::NOT_IMPLEMENTED,
             Code::DeadlineExceeded if status.message() == DONE_BEFORE => StatusCode::CONFLICT,
             Code::DeadlineExceeded => StatusCode::GATEWAY_TIMEOUT,
@@ -63,8 +64,7 @@ impl Failure {
     pub fn too_large(bytes_max: usize) -> Self {
         let message = format!("a message has more than {bytes_max} bytes");
         let remedy = "send less; in an import, put each piece on a line of its own";
-        let failure = Self::new(Code::OutOfRange, "REQUEST_TOO_LARGE", &message, remedy);
-        Self { http: StatusCode::PAYLOAD_TOO_LARGE, ..failure }
+        Self::new(Code::OutOfRange, "REQUEST_TOO_LARGE", &message, remedy)
     }
 
     /// A browser's request could have come from an HTML form.

@@ -5,7 +5,7 @@
 use super::calls::Call;
 use super::failure::Failure;
 use super::{JSON, NDJSON, blocking};
-use crate::access::Access;
+use crate::access::{Access, field_limit};
 use bytes::{BufMut as _, Bytes, BytesMut};
 use futures::{TryStreamExt as _, stream};
 use http_body_util::{BodyExt as _, Full, StreamBody};
@@ -149,6 +149,7 @@ impl MessageReader {
 }
 
 fn parse_json(input: &MessageDescriptor, text: &[u8], place: &str) -> Result<Bytes, Failure> {
+    field_limit::check_json(text)?;
     let mut parser = serde_json::Deserializer::from_slice(text.strip_prefix(BYTE_ORDER_MARK).unwrap_or(text));
     let frame = frame(input, &mut parser, place)?;
     parser.end().map_err(|error| not_json(place, &error))?;
