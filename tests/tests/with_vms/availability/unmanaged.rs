@@ -94,7 +94,7 @@ fn a_data_directory_from_another_machine_waits_until_no_guest_can_run_on_the_fir
     let (host, record) = (pool.host(0), pool.host(0).data_dir().join("machine"));
     let own = tests::wait_until(PATIENCE, "the machine is recorded", || Ok(Some(std::fs::read(&record)?)))?;
     pool.import_probe()?;
-    pool.run("vm create web --vcpus 1 --memory 32MiB --kernel probe --cmdline wss=260K,rate=260K")?;
+    pool.run("vm create web --vcpus 1 --machine q35 --firmware bios --memory 32MiB --kernel probe --cmdline wss=260K,rate=260K")?;
     pool.start_vm("web", None)?;
     wait_output(&pool, "event list", "run without a lease", true)?;
     host.kill9_host()?;
