@@ -10,8 +10,7 @@ use poold_core::status::detailed;
 use prost_reflect::{Kind, MessageDescriptor};
 use tonic::{Code, Status, body::Body, codegen::http::Request};
 
-/// Maximum number of fields in a message, including list entries and nested fields. The largest valid request replaces
-/// 50,000 members of a set of `apply`.
+/// Maximum number of fields in a message, including list entries and nested fields.
 const FIELDS_MAX: u64 = 1 << 17;
 
 fn too_many_fields() -> Status {
