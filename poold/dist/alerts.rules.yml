@@ -314,3 +314,11 @@ groups:
         annotations:
           summary: 'A host has stopped responding, and a recovery time above 30 s delays the restart of its VMs.'
           description: 'Bring the host back, or wait until it is declared down.'
+      - alert: PoolProcessStuck
+        expr: 'max by (alert) (pool_alerts{alert="process-stuck"}) > 0'
+        for: 0s
+        labels:
+          severity: critical
+        annotations:
+          summary: 'A VM''s process does not respond, or its host keeps failing to put a change in force.'
+          description: '`poolctl vm explain NAME` names the cause and the command that ends the process.'

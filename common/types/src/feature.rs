@@ -34,6 +34,10 @@ pub enum Feature {
     PrivateTemplates,
     /// The pool tells a silent daemon from a dead host: in placement, post-copy, `host confirm-dead` and alerts.
     SilentHosts,
+    /// Hosts report the VM processes that hang, and the steps that keep failing.
+    StuckProcesses,
+    /// Private networks with the same transport and MTU share their probes.
+    SharedProbes,
 }
 
 impl Feature {
@@ -52,7 +56,9 @@ impl Feature {
             | Self::CheckedPrivateSubnets
             | Self::RevokingRotation
             | Self::PrivateTemplates
-            | Self::SilentHosts => 8,
+            | Self::SilentHosts
+            | Self::StuckProcesses
+            | Self::SharedProbes => 8,
         }
     }
 }

@@ -44,7 +44,7 @@ fn ownable(state: &PoolState) -> impl Iterator<Item = (SetMember, String)> {
 }
 
 fn sets(state: &PoolState) -> Vec<v1::ApplySet> {
-    let names: BTreeMap<_, _> = ownable(state).collect();
+    let names = std::cell::LazyCell::new(|| ownable(state).collect::<BTreeMap<_, _>>());
     let sets = state.apply_sets.iter().map(|(name, members)| v1::ApplySet {
         name: name.clone(),
         objects: members.iter().filter_map(|it| names.get(it).cloned()).collect(),

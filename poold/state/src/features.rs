@@ -124,6 +124,9 @@ impl Command {
                 Some(Feature::FaithfulCopies)
             }
             Self::Migration(MigrationCommand::MigrationSourceEnded { .. }) => Some(Feature::SilentHosts),
+            Self::Host(crate::command::HostCommand::SetStuckProcesses { .. }) => {
+                Some(Feature::StuckProcesses)
+            }
             Self::User(UserCommand::RotateUser { keeps_access: true, .. }) => Some(Feature::RevokingRotation),
             _ => self.at_level_7().map(|_| Feature::CombinedVmOptions),
         }

@@ -50,6 +50,7 @@ pub mod rejection;
 pub mod scope;
 pub mod spec;
 pub mod state;
+pub mod storage_link;
 pub mod stored;
 
 pub use analysis::{capacity, consequences, explain, quorum, shutdown};

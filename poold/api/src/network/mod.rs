@@ -42,8 +42,6 @@ impl NetworkApi {
 
 /// Builds the API message for a network.
 pub fn network(state: &PoolState, network: &Network) -> v1::Network {
-    let on_it =
-        |vm: &&Vm| vm.running_spec().nics.iter().chain(&vm.spec.nics).any(|nic| nic.network == network.id);
     // Find the VMs that still use the network's old DHCP settings: those that booted before the last change.
     let asked_before = |vm: &&Vm| vm.is_reported_running() && vm.running_since_ms < network.notified_ms;
     let scope = poold_core::scope::current();
@@ -51,8 +49,8 @@ pub fn network(state: &PoolState, network: &Network) -> v1::Network {
         id: network.id.0,
         name: network.name.clone(),
         kind: network.link.as_str().to_owned(),
-        vms: names(state.vms.values().filter(on_it)),
-        pending_vms: names(state.vms.values().filter(on_it).filter(asked_before)),
+        vms: names(state.vms_on_network(network.id)),
+        pending_vms: names(state.vms_on_network(network.id).filter(asked_before)),
         revision: state.revision,
         created_ms: network.created_ms,
         mtu: state.network_mtu(network.id).unwrap_or(0),

@@ -176,8 +176,7 @@ mod tests {
     use super::*;
 
     fn page(ids: &[u64], page_size: u32, page_token: &str) -> (Vec<u64>, String) {
-        let request =
-            ListVmsRequest { page_size, page_token: page_token.to_owned(), selector: String::new() };
+        let request = ListVmsRequest { page_size, page_token: page_token.to_owned(), ..Default::default() };
         let vms =
             candidates(&request, ids.iter(), |id| **id).map(|id| Vm { id: *id, ..Vm::default() }).collect();
         let list = ListVmsResponse { vms, ..ListVmsResponse::default() };
@@ -214,7 +213,7 @@ mod tests {
 
     #[test]
     fn a_token_that_no_list_has_given_is_refused() {
-        let request = ListVmsRequest { page_size: 0, page_token: "next".to_owned(), selector: String::new() };
+        let request = ListVmsRequest { page_token: "next".to_owned(), ..Default::default() };
         let refused = answer(&request, ListVmsResponse::default()).unwrap_err();
         assert_eq!(refused.code(), Code::InvalidArgument);
     }

@@ -394,8 +394,8 @@ impl VmService for VmApi {
         require_user(&request)?;
         let state = self.context.fresh().await;
         let selector = metadata::selector(&request.get_ref().selector)?;
-        let selected =
-            state.vms.values().filter(|it| it.name != HIDDEN && selector.matches(&it.metadata.labels));
+        let named = state.vms_by_keys(&request.get_ref().keys).into_iter();
+        let selected = named.filter(|it| it.name != HIDDEN && selector.matches(&it.metadata.labels));
         let page = pagination::candidates(request.get_ref(), selected, |vm| vm.id.0);
         let mut vms: Vec<Vm> = page.map(|vm| views::vm(&state, vm)).collect();
         guest_info::add_addresses(&self.agents, &state, &mut vms).await;

@@ -105,8 +105,8 @@ impl VolumeService for VolumeApi {
         let facts = self.agents.facts_of(up).await;
         let view = |volume| progress::volume(&state, volume, &facts);
         let selector = metadata::selector(&request.get_ref().selector)?;
-        let selected =
-            state.listed_volumes().filter(|it| it.name != HIDDEN && selector.matches(&it.metadata.labels));
+        let named = state.listed_volumes_named(&request.get_ref().names).into_iter();
+        let selected = named.filter(|it| it.name != HIDDEN && selector.matches(&it.metadata.labels));
         let page = pagination::candidates(request.get_ref(), selected, |volume| volume.id.0);
         let volumes = page.map(view).collect();
         let unclaimed = if poold_core::scope::current().is_empty() {

@@ -106,7 +106,8 @@ fn parse_mounts(
         }
         let path = normalized_path(&path);
         let size = if size_bytes == 0 { CONTAINER_DISK_DEFAULT } else { ByteCount(size_bytes) };
-        match state.volumes.values().find(|volume| volume.name == name) {
+        let existing = state.volumes_named(&name).next();
+        match existing {
             Some(volume) => mounts.push(Mount { volume: volume.id, path, read_only, folder_digest }),
             None => new.push(NewMount { name: non_empty(name), size, path, read_only, folder_digest }),
         }

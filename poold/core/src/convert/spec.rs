@@ -197,7 +197,7 @@ pub fn with_changed_nics(
 fn check_mac_is_free(state: &PoolState, vm: &Vm, spec: &VmSpec, mac: MacAddress) -> Result<(), Status> {
     let has = |spec: &VmSpec| spec.nics.iter().any(|nic| nic.mac == Some(mac));
     let uses = |it: &&Vm| if it.id == vm.id { has(spec) } else { has(&it.spec) || has(it.running_spec()) };
-    let Some(owner) = state.vms.values().find(uses) else { return Ok(()) };
+    let Some(owner) = state.vms_with_mac(mac).chain([vm]).find(uses) else { return Ok(()) };
     let cause = format!("MAC address {mac} belongs to vm {}", owner.name);
     let remedy = "choose another address, or change that NIC first";
     Err(detailed(Code::FailedPrecondition, "MAC_IN_USE", &format!("vm {}", vm.name), remedy, &cause))

@@ -1,27 +1,25 @@
-//! Detects that this host is cut off from the other block stores, and moves its VMs away.
-//!
-//! The host blames itself only while two other hosts reach each other. A failed storage switch therefore moves nothing.
+//! Carries out the probes and reports of [`pool_state::storage_link`].
 
 use crate::supervisor::Supervisor;
-use futures::future::{BoxFuture, Shared};
-use futures::{FutureExt as _, StreamExt as _, stream};
+use futures::future::{BoxFuture, Shared, join_all};
+use futures::{FutureExt as _, StreamExt as _, stream::FuturesUnordered};
 use pool_state::PoolState;
-use pool_state::command::{Command, HostCommand, MigrationCommand};
-use pool_state::state::{Host, Impairment};
-use poold_core::clock::{boottime, pool_ms};
+use pool_state::storage_link::{
+    Eviction, EvictionCommand, EvictionEvent, LinkCommand, LinkEvent, StorageLink, Verdict,
+};
+use poold_core::clock::{boottime, milliseconds, pool_ms};
 use poold_core::reach::{Port, Protocol, Reach};
 use poold_core::{context::NodeContext, polling};
-use proto::{HostId, MigrationId, StoreId, VolumeId, v1::AgentReachRequest};
-use rand::seq::SliceRandom as _;
-use std::collections::BTreeMap;
-use std::net::SocketAddr;
+use proto::{HostId, StoreId, VolumeId, v1::AgentReachRequest};
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::time::timeout;
 
 const INTERVAL: Duration = Duration::from_secs(3);
 
 /// How long the evidence must last; longer than the ports of a rebooted switch take to return.
-const CUT_OFF_AFTER: Duration = Duration::from_secs(15);
+const CUT_OFF_AFTER_MS: u64 = 15_000;
 
 /// Timeout for another host's probe.
 const AGENT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -29,157 +27,129 @@ const AGENT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Longest round trip to a healthy block store.
 const PROMPT: Duration = Duration::from_millis(400);
 
-/// Number of random hosts that each round probes or asks.
-const PEERS_MAX: usize = 3;
+async fn any(answers: impl Iterator<Item = impl Future<Output = bool>>) -> bool {
+    answers.collect::<FuturesUnordered<_>>().any(std::future::ready).await
+}
 
-async fn any_answers(addresses: Vec<SocketAddr>) -> bool {
-    let probes = addresses.into_iter().map(|address| Port { protocol: Protocol::Udp, address }.reach());
-    probes
-        .collect::<stream::FuturesUnordered<_>>()
-        .any(|reach| std::future::ready(reach == Reach::Open))
-        .await
+/// Returns whether the block store of `host` answers on any link.
+async fn answers(state: &PoolState, me: HostId, host: HostId) -> bool {
+    let addresses = state.hosts.get(&host).map(|host| state.storage_addresses(me, host)).unwrap_or_default();
+    let probe = |address| Port { protocol: Protocol::Udp, address }.reach().map(|reach| reach == Reach::Open);
+    any(addresses.into_iter().map(probe)).await
 }
 
 /// Probes the block stores of other hosts, each at most once.
-struct Probes<'a> {
+pub struct Probes<'a> {
     state: &'a PoolState,
     me: HostId,
     answers: BTreeMap<HostId, Shared<BoxFuture<'a, bool>>>,
 }
 
 impl<'a> Probes<'a> {
-    fn new(state: &'a PoolState, me: HostId) -> Self {
-        let probe =
-            |host| async move { any_answers(state.storage_addresses(me, host)).await }.boxed().shared();
-        Self { state, me, answers: state.hosts.values().map(|host| (host.id, probe(host))).collect() }
+    pub fn new(state: &'a PoolState, me: HostId) -> Self {
+        let probes = state.hosts.keys().map(|host| (*host, answers(state, me, *host).boxed().shared()));
+        Self { state, me, answers: probes.collect() }
     }
 
-    /// Returns whether at least `needed` of `hosts` answer, as soon as that is known.
-    async fn reach(&self, hosts: Vec<&Host>, needed: usize) -> bool {
-        let mut probes: stream::FuturesUnordered<_> =
-            hosts.iter().map(|host| self.answers[&host.id].clone()).collect();
-        let mut open = 0;
-        while open < needed
-            && let Some(answers) = probes.next().await
-        {
-            open += usize::from(answers);
+    /// Decides on an owner's eviction of `store`. `since_outage` returns the present time since the last outage.
+    pub async fn judge(
+        &self,
+        volume: VolumeId,
+        store: StoreId,
+        since_outage: impl Fn() -> Option<Duration>,
+    ) -> Verdict {
+        let mut eviction = Eviction::new(self.state, self.me, volume, store);
+        let mut events = FuturesUnordered::from_iter([std::future::ready(EvictionEvent::Proposed).boxed()]);
+        while let Some(event) = events.next().await {
+            for command in eviction.handle(since_outage().map(milliseconds), event) {
+                events.push(match command {
+                    EvictionCommand::Decide(verdict) => return verdict,
+                    EvictionCommand::Probe(host) => {
+                        let probe = self.answers[&host].clone();
+                        probe.map(move |has_answered| EvictionEvent::Probed { host, has_answered }).boxed()
+                    }
+                    EvictionCommand::Time(host) => {
+                        let probe = timeout(PROMPT, answers(self.state, self.me, host));
+                        probe.map(|answer| EvictionEvent::Timed { is_prompt: answer == Ok(true) }).boxed()
+                    }
+                });
+            }
         }
-        open >= needed
-    }
-
-    async fn may_evict(&self, volume: VolumeId, store: StoreId) -> bool {
-        let Self { state, me, .. } = *self;
-        let victim =
-            state.store(store).filter(|it| it.is_up() && it.host.id != me && state.is_responsive(it.host.id));
-        let Some((volume, victim)) = state.volumes.get(&volume).zip(victim) else { return true };
-        let others =
-            volume.replicas.iter().filter(|it| **it != store).filter_map(|it| Some(state.store(*it)?.host));
-        let (local, remote): (Vec<&Host>, Vec<&Host>) = others.partition(|host| host.id == me);
-        tokio::select! {
-            true = self.reach(remote, volume.min_isr().saturating_sub(local.len())) => true,
-            true = self.reach(vec![victim.host], 1) => true,
-            else => false,
-        }
+        unreachable!("an eviction is decided when its last probe ends")
     }
 }
 
-/// Returns whether the host `me` may forward an owner's eviction of `store`.
-///
-/// It may not if it reaches neither that live host nor enough other replicas to write. The eviction would then gain
-/// nothing, and leave the only in-sync replica behind a broken link.
-pub async fn may_evict(state: &PoolState, me: HostId, volume: VolumeId, store: StoreId) -> bool {
-    Probes::new(state, me).may_evict(volume, store).await
-}
-
-/// Returns whether the block store of another host answers without delay.
-pub async fn answers_promptly(state: &PoolState, me: HostId, store: StoreId) -> bool {
-    let Some(store) = state.store(store).filter(|it| it.is_up() && it.host.id != me) else { return false };
-    tokio::time::timeout(PROMPT, any_answers(state.storage_addresses(me, store.host))).await == Ok(true)
-}
-
-/// Returns the name of a volume that a process on the host `me` could not activate for that reason.
+/// Returns the name of a volume that a process on the host `me` could not activate, because the host is cut off.
 pub async fn unreachable_volume(state: &PoolState, me: HostId, volumes: &[VolumeId]) -> Option<String> {
     let volumes = volumes.iter().filter_map(|id| state.volumes.get(id));
     let members: Vec<_> =
         volumes.flat_map(|volume| volume.isr.iter().map(move |it| (volume, it.store))).collect();
     let probes = Probes::new(state, me);
-    let checks: Vec<_> = members.iter().map(|(volume, store)| probes.may_evict(volume.id, *store)).collect();
-    let refused = futures::future::join_all(checks).await.iter().position(|may| !may)?;
+    let checks: Vec<_> =
+        members.iter().map(|(volume, store)| probes.judge(volume.id, *store, || None)).collect();
+    let refused = join_all(checks).await.iter().position(|verdict| *verdict == Verdict::CutOff)?;
     Some(members[refused].0.name.clone())
 }
 
 /// Runs until the node stops.
 pub async fn run(context: NodeContext, supervisor: Supervisor) {
-    context.shutdown.run_until_cancelled(watch(&context, &supervisor)).await;
+    let work = async {
+        let mut link = StorageLink::new(context.host, CUT_OFF_AFTER_MS);
+        loop {
+            polling::next(INTERVAL).await;
+            let mut events = VecDeque::from([LinkEvent::Round]);
+            while let Some(event) = events.pop_front() {
+                for command in link.handle(milliseconds(boottime()), &context.consensus.local(), event) {
+                    events.extend(execute(&context, &supervisor, command).await);
+                }
+            }
+        }
+    };
+    context.shutdown.run_until_cancelled(work).await;
 }
 
-async fn watch(context: &NodeContext, supervisor: &Supervisor) {
-    let (host, impairment) = (context.host, Impairment::StorageCutOff);
-    let mut since = None;
-    loop {
-        polling::next(INTERVAL).await;
-        let state = context.consensus.local();
-        let is_cut_off = is_cut_off(context, &state).await;
-        since = is_cut_off.then(|| since.unwrap_or_else(boottime));
-        let was_present = state.is_impaired(host, impairment);
-        let is_present = since.is_some_and(|since| was_present || boottime() - since >= CUT_OFF_AFTER);
-        if is_present != was_present {
-            context.report(HostCommand::SetImpairment { host, impairment, is_present }.into()).await;
+async fn execute(context: &NodeContext, supervisor: &Supervisor, command: LinkCommand) -> Vec<LinkEvent> {
+    let state = context.consensus.local();
+    let probe = |host: HostId| answers(&state, context.host, host);
+    match command {
+        LinkCommand::Sample(hosts) => {
+            vec![LinkEvent::Sampled { has_any_answered: any(hosts.into_iter().map(probe)).await }]
         }
-        let aborted = if is_present { move_vms(context, supervisor).await } else { Vec::new() };
-        if !aborted.is_empty() {
+        LinkCommand::Compare { peers, witnesses } => {
+            let asked = witnesses.into_iter().map(|witness| reaches_another(context, witness, &peers));
+            let (has_any_answered, do_peers_connect) =
+                tokio::join!(any(peers.clone().into_iter().map(probe)), any(asked));
+            vec![LinkEvent::Compared { has_any_answered, do_peers_connect }]
+        }
+        LinkCommand::Report(command) => {
+            context.report(command).await;
+            Vec::new()
+        }
+        LinkCommand::ListProcesses => {
+            let events = supervisor.processes().into_iter().filter_map(|process| {
+                let has_unflushed_writes =
+                    process.status?.volumes.iter().any(|it| it.issued_seq > it.durable_seq);
+                Some(LinkEvent::Process { key: process.key, has_unflushed_writes, pool_ms: pool_ms() })
+            });
+            events.chain([LinkEvent::ProcessesListed]).collect()
+        }
+        LinkCommand::AwaitAborts(aborted) => {
             let have_ended = |state: &Arc<PoolState>| {
                 !aborted.iter().any(|id| state.migrations.get(id).is_some_and(|it| it.is_armed()))
             };
-            drop(tokio::time::timeout(INTERVAL, context.consensus.watch().wait_for(have_ended)).await);
-            move_vms(context, supervisor).await;
+            drop(timeout(INTERVAL, context.consensus.watch().wait_for(have_ended)).await);
+            Vec::new()
         }
     }
 }
 
-async fn is_cut_off(context: &NodeContext, state: &PoolState) -> bool {
-    let is_peer =
-        |host: &&Host| host.id != context.host && !host.is_witness() && state.is_responsive(host.id);
-    let mut peers: Vec<&Host> = state.members().filter(is_peer).collect();
-    peers.shuffle(&mut rand::rng());
-    let some = peers[..peers.len().min(PEERS_MAX)].to_vec();
-    if peers.len() < 2 || Probes::new(state, context.host).reach(some.clone(), 1).await {
-        return false;
-    }
-    let asked: Vec<_> = some.iter().map(|peer| peer_reaches_another(context, peer.id, &peers)).collect();
-    let probes = Probes::new(state, context.host);
-    let (reaches_any, answers) =
-        tokio::join!(probes.reach(peers.clone(), 1), futures::future::join_all(asked));
-    !reaches_any && answers.contains(&true)
-}
-
-async fn peer_reaches_another(context: &NodeContext, peer: HostId, all: &[&Host]) -> bool {
+async fn reaches_another(context: &NodeContext, peer: HostId, all: &[HostId]) -> bool {
     let state = context.consensus.local();
-    let addresses = all.iter().filter(|it| it.id != peer).map(|it| state.working_storage_address(peer, it));
-    let udp: Vec<String> = addresses.collect();
+    let others = all.iter().filter(|id| **id != peer).filter_map(|id| state.hosts.get(id));
+    let udp: Vec<String> = others.map(|host| state.working_storage_address(peer, host)).collect();
     let count = udp.len();
     let Ok(mut agent) = context.clients.agent(peer) else { return false };
-    let probed =
-        tokio::time::timeout(AGENT_TIMEOUT, agent.reach(AgentReachRequest { udp, ..Default::default() }));
+    let probed = timeout(AGENT_TIMEOUT, agent.reach(AgentReachRequest { udp, ..Default::default() }));
     let Ok(Ok(reply)) = probed.await else { return false };
     reply.get_ref().blocked_udp.len() + reply.get_ref().refused_udp.len() < count
-}
-
-/// Returns the migrations that it has aborted. Their VMs need another call.
-async fn move_vms(context: &NodeContext, supervisor: &Supervisor) -> Vec<MigrationId> {
-    let mut aborted = Vec::new();
-    for process in supervisor.processes() {
-        let state = context.consensus.local();
-        let workload =
-            state.workload(process.key.subject).filter(|_| state.may_run(context.host, process.key));
-        let Some((vm, status)) = workload.and_then(|it| it.vm()).zip(process.status) else { continue };
-        let has_unflushed_writes = status.volumes.iter().any(|it| it.issued_seq > it.durable_seq);
-        if let Some(command) = state.escape_storage_cut(vm, has_unflushed_writes, pool_ms()) {
-            if let Command::Migration(MigrationCommand::MigrationAbort { migration, .. }) = command {
-                aborted.push(migration);
-            }
-            context.report(command).await;
-        }
-    }
-    aborted
 }

@@ -2,7 +2,8 @@
 
 use super::held::Lease;
 use crate::supervisor::{ProcessStatus, Supervisor};
-use pool_state::{PoolState, command::HostCommand, state::Unfenced};
+use pool_state::PoolState;
+use pool_state::lease::{FencingStep, FencingView, ProcessLease};
 use poold_core::context::NodeContext;
 use proto::NetworkId;
 use std::collections::BTreeMap;
@@ -23,36 +24,37 @@ pub async fn run(
         let mut failed_checks = 0;
         while deadlines.changed().await.is_ok() {
             let (state, deadline_ns) = (context.consensus.local(), deadlines.borrow().deadline_ns);
-            if state.is_fencing_outdated(host) {
-                failed_checks = 0;
-                context.report(HostCommand::UpdateFencing { host }.into()).await;
-            } else if let Some(&Unfenced::Ending { since }) = state.unfenced.get(&host) {
-                let is_fenced = |status: &ProcessStatus| {
-                    status.is_configured
-                        && status.fenced_revision.is_none_or(|revision| revision >= since)
-                        && status.lease_deadline_ns <= deadline_ns
-                };
+            let view = || {
                 let processes = supervisor.processes().into_iter();
-                let vms = processes.filter(|it| !it.status.as_ref().is_some_and(is_fenced));
-                let vms = vms.filter_map(|it| it.key.subject.vm());
-                let vms = vms.map(|id| {
-                    state.vms.get(&id).map_or_else(|| id.to_string(), |vm| format!("vm {}", vm.name))
-                });
-                let open = state.routers_on(host).filter(|id| routers.borrow().get(id) < Some(&since));
-                let open = open.map(|id| format!("the router of network {}", state.network_name(id)));
-                let unfenced: Vec<String> = vms.chain(open).collect();
-                if unfenced.is_empty() {
-                    context.report(HostCommand::FencingRestored { host, since }.into()).await;
-                    continue;
+                let processes =
+                    processes.filter_map(|it| Some((it.key.subject.vm()?, it.status.and_then(lease_of))));
+                FencingView { deadline_ns, processes: processes.collect(), routers: routers.borrow().clone() }
+            };
+            match state.fencing_step(host, view) {
+                Some(FencingStep::Report(command)) => {
+                    failed_checks = 0;
+                    context.report(command.into()).await;
                 }
-                failed_checks += 1;
-                if failed_checks == PATIENT_CHECKS {
-                    tracing::warn!(?unfenced, "this host's VMs are unprotected until these follow its lease");
+                Some(FencingStep::Wait(unfenced)) => {
+                    failed_checks += 1;
+                    if failed_checks == PATIENT_CHECKS {
+                        tracing::warn!(
+                            ?unfenced,
+                            "this host's VMs are unprotected until these follow its lease"
+                        );
+                    }
                 }
+                None => {}
             }
         }
     };
     context.shutdown.run_until_cancelled(async { tokio::join!(work, announce(context, lease)) }).await;
+}
+
+fn lease_of(status: ProcessStatus) -> Option<ProcessLease> {
+    let lease =
+        ProcessLease { fenced_revision: status.fenced_revision, deadline_ns: status.lease_deadline_ns };
+    status.is_configured.then_some(lease)
 }
 
 /// Repeats the current lease whenever the setting or the record changes, so that no step waits for the next renewal.

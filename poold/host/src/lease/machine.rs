@@ -3,7 +3,6 @@
 //! After a reboot, the host's old VM processes are gone, so it takes a lease and restarts them at once. On another
 //! machine, they may still run: under the last lease, or without one until an operator confirms that the first machine is off.
 
-use pool_state::PoolState;
 use poold_core::{context::NodeContext, identity::write_private};
 use std::fs;
 
@@ -25,12 +24,9 @@ pub async fn await_fencing(context: &NodeContext) {
                 "the data directory was last used on another machine; waiting for the recovery time, and for `poolctl host \
                  confirm-dead` if guests without a lease may still run there"
             );
-            let is_fenced = |state: &PoolState| {
-                state.hosts.get(&host).is_none_or(|it| !it.is_up())
-                    && state.unmanaged_vms(host).next().is_none()
-                    && !state.may_run_without_lease(host)
-            };
-            if !context.caught_up().await || states.wait_for(|state| is_fenced(state)).await.is_err() {
+            if !context.caught_up().await
+                || states.wait_for(|state| state.is_former_machine_fenced(host)).await.is_err()
+            {
                 return std::future::pending().await;
             }
         }

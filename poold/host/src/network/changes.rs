@@ -13,7 +13,8 @@ const GROUPS: libc::c_int = libc::RTMGRP_LINK
     | libc::RTMGRP_IPV4_IFADDR
     | libc::RTMGRP_IPV4_ROUTE
     | libc::RTMGRP_IPV6_IFADDR
-    | libc::RTMGRP_IPV6_ROUTE;
+    | libc::RTMGRP_IPV6_ROUTE
+    | 1 << (libc::RTNLGRP_IPV4_NETCONF - 1);
 
 /// Maximum number of netlink messages read per call. It exceeds what the socket buffer holds, so that a caller can
 /// discard all notifications of its own changes. Unread messages count as a change in the next call.

@@ -1,9 +1,8 @@
 //! Deletes UDP flows from the connection table of this network namespace, through ctnetlink. All calls block.
 
-use nix::sys::socket::{AddressFamily, SockFlag, SockProtocol, SockType, socket};
+use super::netfilter::{self, open};
 use proto::traffic::UDP;
-use rtnetlink::packet_core::{NLM_F_DUMP, NLM_F_REQUEST, NetlinkBuffer, NlasIterator};
-use std::fs::File;
+use rtnetlink::packet_core::{NLM_F_DUMP, NetlinkBuffer, NlasIterator};
 use std::io::{self, Read as _, Write as _};
 use std::net::SocketAddrV4;
 
@@ -32,8 +31,8 @@ pub struct Tuple {
 
 /// Deletes the IPv4 UDP flows that `is_stale` selects by their original and reply tuples.
 pub fn delete_udp(is_stale: impl Fn(Tuple, Tuple) -> bool) -> io::Result<()> {
-    let (mut dump, deletions, mut buffer) = (open()?, open()?, vec![0; DATAGRAM_BYTES]);
-    request(&dump, CT_GET, NLM_F_DUMP, &IPV4)?;
+    let (mut dump, mut deletions, mut buffer) = (open()?, open()?, vec![0; DATAGRAM_BYTES]);
+    dump.write_all(&netfilter::message(CT_GET, NLM_F_DUMP, &IPV4)?)?;
     loop {
         let len = dump.read(&mut buffer)?;
         let mut rest = &buffer[..len];
@@ -41,33 +40,17 @@ pub fn delete_udp(is_stale: impl Fn(Tuple, Tuple) -> bool) -> io::Result<()> {
             let message = NetlinkBuffer::new(rest).map_err(io::Error::other)?;
             let entry = message.payload();
             if matches!(message.message_type().into(), libc::NLMSG_DONE | libc::NLMSG_ERROR) {
-                let code = entry.first_chunk().copied().map_or(0, i32::from_ne_bytes);
-                return if code < 0 { Err(io::Error::from_raw_os_error(-code)) } else { Ok(()) };
+                return netfilter::result(entry);
             }
             if let Some(original) = udp_tuple(entry, CTA_TUPLE_ORIG)
                 && udp_tuple(entry, CTA_TUPLE_REPLY).is_some_and(|reply| is_stale(original, reply))
             {
                 // The answer is not read: a deletion fails only if the flow has ended.
-                request(&deletions, CT_DELETE, 0, entry)?;
+                deletions.write_all(&netfilter::message(CT_DELETE, 0, entry)?)?;
             }
             rest = rest.get(message.length().next_multiple_of(4) as usize..).unwrap_or_default();
         }
     }
-}
-
-fn open() -> io::Result<File> {
-    Ok(socket(AddressFamily::Netlink, SockType::Raw, SockFlag::SOCK_CLOEXEC, SockProtocol::NetlinkNetFilter)?
-        .into())
-}
-
-fn request(mut socket: &File, kind: u16, flags: u16, payload: &[u8]) -> io::Result<()> {
-    let mut bytes = [&[0; size_of::<libc::nlmsghdr>()], payload].concat();
-    let length = (bytes.len() as u32).to_ne_bytes();
-    bytes[..length.len()].copy_from_slice(&length);
-    let mut message = NetlinkBuffer::new(bytes).map_err(io::Error::other)?;
-    message.set_message_type(kind);
-    message.set_flags(NLM_F_REQUEST | flags);
-    socket.write_all(&message.into_inner())
 }
 
 fn udp_tuple(entry: &[u8], direction: u16) -> Option<Tuple> {

@@ -18,6 +18,7 @@ use std::{
     collections::HashMap,
     io,
     net::{IpAddr, Ipv4Addr},
+    sync::Arc,
 };
 use tokio::task::AbortHandle;
 
@@ -97,10 +98,9 @@ impl Kernel {
     }
 
     async fn dump_links(&self) -> Result<Vec<Link>, KernelError> {
-        let messages: Vec<LinkMessage> =
-            self.handle.link().dump().execute().try_collect().await.map_err(refused("list its links"))?;
-        let mut links: HashMap<u32, Link> =
-            messages.iter().map(link).map(|link| (link.index, link)).collect();
+        let found =
+            self.handle.link().dump().execute().map_ok(|message| (message.header.index, link(&message)));
+        let mut links: HashMap<u32, Link> = found.try_collect().await.map_err(refused("list its links"))?;
         let mut found = std::pin::pin!(self.handle.address().dump().execute());
         while let Some(message) = found.try_next().await.map_err(refused("list its addresses"))? {
             let Some(link) = links.get_mut(&message.header.index) else { continue };
@@ -121,8 +121,8 @@ impl Kernel {
         Ok(links)
     }
 
-    /// Repeatedly plans and applies network link changes until none are needed. Returns the resulting links and the
-    /// last plan.
+    /// Repeatedly plans and applies network link changes until none are needed, beginning with a listing. Returns the
+    /// resulting links and the last plan.
     ///
     /// # Errors
     /// Fails if the links can't be listed.
@@ -130,8 +130,8 @@ impl Kernel {
         &self,
         ours: &LinkOwner,
         wanted: &DesiredNetworks,
-    ) -> Result<(Vec<Link>, LinkPlan), KernelError> {
-        let mut links = self.links().await?;
+        mut links: Arc<[Link]>,
+    ) -> Result<(Arc<[Link]>, LinkPlan), KernelError> {
         let mut planned = plan(ours, wanted, &links);
         for _ in 0..PASSES_MAX {
             if planned.steps.is_empty() {
@@ -148,7 +148,7 @@ impl Kernel {
                 }
             }
             let failed = std::mem::take(&mut planned.problems);
-            links = self.links().await?;
+            links = self.links().await?.into();
             planned = plan(ours, wanted, &links);
             if !planned.steps.is_empty() {
                 planned.problems.extend(failed);

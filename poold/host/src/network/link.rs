@@ -116,7 +116,11 @@ impl Link {
     pub fn is_of_pool(&self, ours: &LinkOwner) -> bool {
         // A bridge that the pool has just created has no alias yet, so recognize it by its name prefix.
         let is_new = self.alias.is_empty() && self.name.starts_with("pnet") && self.is_bridge;
-        self.alias == ours.alias() || self.alias.starts_with(&(ours.alias() + " ")) || is_new
+        is_new
+            || self
+                .alias
+                .strip_prefix(&ours.alias())
+                .is_some_and(|rest| rest.is_empty() || rest.starts_with(' '))
     }
 
     /// Returns whether an IPv4 default route uses this link.

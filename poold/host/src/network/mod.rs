@@ -9,7 +9,7 @@
 //! - [`kernel`]: manages links, addresses and routes through rtnetlink. [`tap`]: creates the tap devices of VMs.
 //! - [`firewall`]: maintains the [`nat`] table, the forwarding sysctl ([`routing`]) and the [`iptables`] rules.
 //!   [`forward`] searches the [`ruleset`] for other programs' chains that drop guest traffic.
-//! - [`changes`]: netlink notifications, which avoid listing unchanged links.
+//! - [`changes`]: netlink notifications, which avoid a new [`listing`] of unchanged links.
 //! - [`report`]: this host's network status for the pool. [`neighbours`]: detects conflicts with a VM's address through
 //!   [`arp`].
 //!
@@ -29,9 +29,11 @@ mod kernel;
 mod link;
 mod link_name;
 mod listeners;
+mod listing;
 mod namespace;
 mod nat;
 mod neighbours;
+mod netfilter;
 mod overlap;
 mod overlay;
 mod plan;
@@ -54,10 +56,10 @@ pub use plan::Problem;
 pub use tap::{TapError, name as tap_name};
 
 use crate::supervisor::{Privilege, ProcessKey, Supervisor};
-use changes::Changes;
 use firewall::{Findings, Firewall, FirewallInputs};
 use kernel::{Kernel, KernelError};
-use link::LinkOwner;
+use link::{Link, LinkOwner};
+use listing::Listing;
 use plan::DesiredNetworks;
 use pool_state::{
     Command, PoolState,
@@ -114,12 +116,13 @@ pub enum NetworkError {
     Interrupted(#[from] tokio::task::JoinError),
 }
 
-/// The inputs from which this host's network status report is built, apart from the kernel's list of interfaces.
+/// The inputs from which this host's network status report is built.
 #[derive(Debug, PartialEq)]
 struct ReportInputs {
     revision: u64,
     findings: Findings,
     name_servers: Vec<IpAddr>,
+    links: Arc<[Link]>,
 }
 
 struct Shared {
@@ -128,6 +131,7 @@ struct Shared {
     /// The host's firewall rules. This lock also serializes the network reconciliation passes.
     backends: Arc<Mutex<Backends>>,
     last_pass: std::sync::Mutex<Pass>,
+    listing: Listing,
 }
 
 /// The result of a reconciliation pass.
@@ -160,9 +164,10 @@ impl Networks {
     pub fn new(context: NodeContext, privilege: Privilege, boot_id: &str) -> Self {
         let firewall =
             Firewall::new(Routing::new(&context.data_dir, Path::new("/"), boot_id), &context.data_dir);
-        let backends = Backends { firewall, overlay: Default::default(), trunks: Default::default() };
+        let backends =
+            Backends { firewall, overlay: Default::default(), trunks: Default::default(), began: None };
         let (backends, last_pass) = (Arc::new(Mutex::new(backends)), std::sync::Mutex::default());
-        Self { shared: Arc::new(Shared { context, privilege, backends, last_pass }) }
+        Self { shared: Arc::new(Shared { context, privilege, backends, last_pass, listing: Listing::new() }) }
     }
 
     /// Returns the NIC settings for a VM whose taps have just been opened.
@@ -221,7 +226,7 @@ impl Networks {
     async fn report_loop(&self) {
         let context = &self.shared.context;
         let mut steady = report::ReportDebouncer::default();
-        let (changes, mut last) = (Changes::listen(), None::<(ReportInputs, HostNetwork)>);
+        let mut last = None::<(ReportInputs, HostNetwork)>;
         let mut ticks = PollTimer::every(REPORT_INTERVAL);
         loop {
             tokio::select! {
@@ -238,24 +243,20 @@ impl Networks {
             }
             let known = state.hosts.get(&context.host);
             let Some(known) = known.map(|host| &host.network) else { continue };
+            let links = self.links().await;
+            let Ok(links) =
+                links.inspect_err(|error| tracing::debug!(%error, "can't inspect the networks of this host"))
+            else {
+                continue;
+            };
             let basis = ReportInputs {
                 revision: state.revision,
                 findings: self.last_pass().findings.clone(),
                 name_servers: name_servers(),
+                links,
             };
-            // Consume the netlink change notifications before listing the links, so that a change during the listing is
-            // noticed in the next iteration.
-            let has_changed = changes.any();
-            let found = match last.take().filter(|(before, _)| !has_changed && *before == basis) {
-                Some((_, found)) => found,
-                None => match self.read_status(&state, &basis).await {
-                    Ok(found) => found,
-                    Err(error) => {
-                        tracing::debug!(%error, "can't inspect the networks of this host");
-                        continue;
-                    }
-                },
-            };
+            let unchanged = last.take().filter(|(before, _)| *before == basis);
+            let found = unchanged.map_or_else(|| self.status(&state, &basis), |(_, found)| found);
             if let Some(network) = steady.update(Instant::now(), known, &found) {
                 context.report(self.report(network)).await;
             }
@@ -267,17 +268,20 @@ impl Networks {
         Command::Network(NetworkCommand::HostNetwork { host: self.shared.context.host, network })
     }
 
-    async fn read_status(&self, state: &PoolState, basis: &ReportInputs) -> Result<HostNetwork, KernelError> {
-        let links = Kernel::connect()?.links().await?;
+    async fn links(&self) -> Result<Arc<[Link]>, KernelError> {
+        self.shared.listing.links().await
+    }
+
+    fn status(&self, state: &PoolState, basis: &ReportInputs) -> HostNetwork {
         let (ours, wanted) =
             (self.ours(state), DesiredNetworks::of(state, &[]).at_host(state, self.context().host));
         let mut found =
-            report::current_status(&ours, &wanted, &links, &basis.findings, basis.name_servers.clone());
+            report::current_status(&ours, &wanted, &basis.links, &basis.findings, basis.name_servers.clone());
         if self.shared.privilege == Privilege::None {
             let missing = Unready { fault: NetworkFault::Missing, reason: NOT_ROOT.to_owned() };
             found.unready = state.networks.keys().map(|network| (*network, missing.clone())).collect();
         }
-        Ok(found)
+        found
     }
 
     fn context(&self) -> &NodeContext {
@@ -375,16 +379,27 @@ impl Networks {
 
     /// Reconciles links and firewall until they match the desired configuration.
     async fn converge(&self, keys: &[ProcessKey]) -> Result<(), NetworkError> {
+        let asked = Instant::now();
         let mut backends = self.shared.backends.clone().lock_owned().await;
+        // Hundreds of routers may ask at once, and one pass serves all that have waited for it.
+        if keys.is_empty() && backends.began.is_some_and(|began| began > asked) {
+            return Ok(());
+        }
+        let began = Instant::now();
         // A caller's older state would remove the links of newer networks.
         let state = &self.context().consensus.unfiltered();
         let (ours, wanted) =
             (self.ours(state), DesiredNetworks::of(state, keys).at_host(state, self.context().host));
-        let (links, planned) = Kernel::connect()?.converge(&ours, &wanted).await?;
-        let (mut pass, _backends) =
+        let listed = self.links().await?;
+        let (links, planned) = Kernel::connect()?.converge(&ours, &wanted, listed.clone()).await?;
+        if !Arc::ptr_eq(&links, &listed) {
+            self.shared.listing.forget().await;
+        }
+        let (mut pass, mut backends) =
             tokio::task::spawn_blocking(move || (backends.apply(&ours, wanted, &links), backends)).await?;
         pass.findings.problems.extend(planned.problems);
         self.record_pass(state, pass);
+        backends.began = Some(began);
         Ok(())
     }
 
@@ -412,10 +427,12 @@ struct Backends {
     firewall: Firewall,
     overlay: overlay::Overlay,
     trunks: trunks::Trunks,
+    /// The start of the last complete pass.
+    began: Option<Instant>,
 }
 
 impl Backends {
-    fn apply(&mut self, ours: &LinkOwner, mut wanted: DesiredNetworks, links: &[link::Link]) -> Pass {
+    fn apply(&mut self, ours: &LinkOwner, mut wanted: DesiredNetworks, links: &[Link]) -> Pass {
         let taken_ports = listeners::withhold_forwards(&mut wanted.nat);
         let overlay = self.overlay.apply(ours, &wanted.overlay, links);
         let dns = if wanted.nat.networks.is_empty() { Vec::new() } else { nat::guest_dns(&name_servers()) };

@@ -30,6 +30,10 @@ impl Namespace {
         })
     }
 
+    pub fn exists(&self) -> bool {
+        self.path().exists()
+    }
+
     pub fn has_link(&self, name: &str) -> bool {
         self.enter(|| link_index(name)).is_ok()
     }
@@ -42,7 +46,7 @@ impl Namespace {
     }
 
     pub fn delete(&self) -> io::Result<()> {
-        if self.path().exists() { run("ip", &["netns", "delete", &self.name], "").map(drop) } else { Ok(()) }
+        if self.exists() { run("ip", &["netns", "delete", &self.name], "").map(drop) } else { Ok(()) }
     }
 }
 

@@ -6,6 +6,7 @@
 //! and is skipped.
 
 use super::programs;
+use serde::Deserialize;
 use serde_json::Value;
 use std::{collections::HashMap, fmt, io, net::Ipv4Addr};
 
@@ -61,6 +62,25 @@ enum Verdict {
     Return,
 }
 
+#[derive(Deserialize)]
+struct Listing {
+    #[serde(default)]
+    nftables: Vec<Object>,
+}
+
+/// A table, chain or rule. The rules of pools are dropped as they are read: nothing evaluates them, and those of 256 networks
+/// would take hundreds of MiB.
+#[derive(Deserialize)]
+#[serde(from = "Value")]
+struct Object(Value);
+
+impl From<Value> for Object {
+    fn from(object: Value) -> Self {
+        let is_own = object["rule"]["table"].as_str().is_some_and(|table| table.starts_with(TABLE_PREFIX));
+        Self(if is_own { Value::Null } else { object })
+    }
+}
+
 /// All nftables tables of this network namespace.
 #[derive(Debug, Default)]
 pub struct Ruleset {
@@ -80,9 +100,9 @@ impl Ruleset {
     }
 
     fn parse(json: &str) -> io::Result<Self> {
-        let listing: Value = serde_json::from_str(json)?;
+        let listing: Listing = serde_json::from_str(json)?;
         let (mut ruleset, mut dormant) = (Self::default(), Vec::new());
-        for object in listing["nftables"].as_array().into_iter().flatten() {
+        for Object(object) in &listing.nftables {
             let name = |object: &Value, key: &str| {
                 let text = |key: &str| object[key].as_str().unwrap_or_default().to_owned();
                 ChainName { family: text("family"), table: text("table"), name: text(key) }

@@ -1,8 +1,8 @@
 //! The replica server's interface to the pool: attachment checks and proposals.
 
 use super::handover::Handovers;
-use crate::health::storage_link::{answers_promptly, may_evict};
-use pool_state::PoolState;
+use crate::health::storage_link::Probes;
+use pool_state::{PoolState, storage_link::Verdict};
 use poold_core::consensus::{ProposeError, ProposeMeta, ReadError};
 use poold_core::context::NodeContext;
 use poold_core::sync::lock;
@@ -17,9 +17,6 @@ use storage::{
 };
 use store_adapter::attachments::{Terms, accepted, attachment, refused};
 use tokio::runtime::Handle;
-
-/// Time after the last sign of an outage in which owners reconnect to the replicas that have returned.
-const RECONNECT_GRACE: Duration = Duration::from_secs(5);
 
 /// Timeout for the leader's answer to a guest's renewal. The process asks again meanwhile.
 const RENEW_TIMEOUT: Duration = Duration::from_secs(2);
@@ -77,18 +74,18 @@ impl PoolAuthority {
         volume: VolumeId,
         store: StoreId,
     ) -> Option<&'static str> {
-        if !may_evict(state, self.context.host, volume, store).await {
-            *lock(&self.cut_off_at) = Some(Instant::now());
-            return Some("this host reaches too few replicas to evict one");
+        let since_outage = || {
+            let since_cut = lock(&self.cut_off_at).map(|at| at.elapsed());
+            since_cut.into_iter().chain(self.context.consensus.since_outage()).min()
+        };
+        match Probes::new(state, self.context.host).judge(volume, store, since_outage).await {
+            Verdict::Forward => None,
+            Verdict::Reconnecting => Some("the replicas are reconnecting after an outage"),
+            Verdict::CutOff => {
+                *lock(&self.cut_off_at) = Some(Instant::now());
+                Some("this host reaches too few replicas to evict one")
+            }
         }
-        // Otherwise an owner would evict one replica after another before it has reconnected to them.
-        let ages = [lock(&self.cut_off_at).map(|at| at.elapsed()), self.context.consensus.since_outage()];
-        if ages.into_iter().flatten().all(|age| age >= RECONNECT_GRACE) {
-            return None;
-        }
-        let is_needed = state.volumes.get(&volume).is_some_and(|it| it.isr.len() <= it.min_isr());
-        (is_needed || answers_promptly(state, self.context.host, store).await)
-            .then_some("the replicas are reconnecting after an outage")
     }
 
     async fn decide(&self, proposal: VolumeProposal) -> Result<VolumeView, ProposalError> {

@@ -13,6 +13,14 @@ const STATUS_INTERVAL: Duration = Duration::from_millis(200);
 /// Number of consecutive failed polls after which a process counts as unresponsive.
 const MISSED_MAX: u32 = 2;
 
+impl Supervisor {
+    /// Returns the processes that don't answer.
+    #[must_use]
+    pub fn silent_processes(&self) -> Vec<super::ProcessKey> {
+        self.table().entries.iter().filter(|(_, entry)| !entry.responsive).map(|(key, _)| *key).collect()
+    }
+}
+
 /// Monitors a process until it exits, then records the exit.
 pub async fn run(
     supervisor: Supervisor,

@@ -37,6 +37,8 @@ pub struct ProcessStatus {
     pub certificate: Option<CertificateFingerprint>,
     /// Whether the process can be the source of an armed migration.
     pub can_hand_over: bool,
+    /// Whether the process keeps the addresses of its last network policy.
+    pub keeps_peers: bool,
     /// Status of the most recent migration in which the process was the source or the target.
     pub migration: Option<MigrationStatus>,
     /// Status of the process's volumes.
@@ -90,6 +92,7 @@ impl From<MachineStatus> for ProcessStatus {
             fenced_revision: message.fenced_revision,
             certificate: fingerprint(&message.certificate_sha256),
             can_hand_over: message.can_hand_over,
+            keeps_peers: message.keeps_peers,
             migration: message.migration.and_then(MigrationStatus::of_message),
             volumes: message.volumes,
             nbd: message.nbd,

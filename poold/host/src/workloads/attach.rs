@@ -195,9 +195,9 @@ fn seed(state: &PoolState, vm: &Vm, seed: &GuestSeed) -> v1::MachineSeed {
 fn nic_config(state: &PoolState, vm: &Vm, nic: &NicSpec, defaults: &HostDefaults) -> v1::NicConfig {
     let mut config = v1::NicConfig {
         mac: nic.mac.map(|mac| mac.0.to_vec()).unwrap_or_default(),
-        policy: state
-            .has_policy(vm)
-            .then(|| super::policy_message::Firewalls::default().of_nic(state, vm, nic).message),
+        policy: state.has_policy(vm).then(|| {
+            super::policy_message::Firewalls::default().of_nic(state, vm, nic).message(&Default::default())
+        }),
         ..v1::NicConfig::default()
     };
     if vm.machine_version >= MachineVersion::CONSISTENT_CPU {

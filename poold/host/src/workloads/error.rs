@@ -108,6 +108,11 @@ impl ActionError {
         )
     }
 
+    /// Returns whether the cause lies with this host or the process. A lack of quorum has its own alert.
+    pub(super) fn is_local(&self) -> bool {
+        !self.is_overtaken() && !matches!(self, Self::Read(_) | Self::Report(_))
+    }
+
     /// Returns the kind of failure if this error means that a process can't be started at all, which the daemon must
     /// report to the pool. A process that fails after it has started reports that in its own status.
     pub(super) fn start_failure(&self) -> Option<StartFailure> {

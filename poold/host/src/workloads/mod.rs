@@ -14,6 +14,7 @@
 //!   [`volume_work`] the operations of volume owners.
 //! - [`attach`]: builds a process's configuration and volume attachments; [`container`] adds a container's settings.
 //! - [`offers`]: lets the sources of incoming migrations hand over before the commit.
+//! - [`stuck`]: notices processes that hang and actions that keep failing.
 //! - [`files`]: gives a process its VM's images.
 //! - [`follow`]: streams migration status, so that no step during the downtime waits for a poll.
 //!
@@ -33,6 +34,7 @@ mod observe;
 mod offers;
 mod policy_message;
 mod schedule;
+mod stuck;
 mod suspend;
 mod trace;
 mod volume_work;
@@ -49,10 +51,11 @@ use pool_state::{
     },
 };
 use poold_core::clock::pool_ms;
-use poold_core::polling;
-use schedule::{Finish, Schedule, Ticket, Verdict};
+use poold_core::{polling, sync::lock};
+use schedule::{Finish, Schedule, Slot, Ticket, Verdict};
 use std::{
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    collections::BTreeSet,
+    sync::{Arc, Mutex},
     time::Duration,
 };
 use tokio::{sync::Notify, time::Instant};
@@ -73,13 +76,14 @@ pub async fn run(executor: Arc<Executor>) {
     let mut states = context.consensus.watch();
     let mut processes = executor.supervisor().changed();
     let schedule = Arc::new(Mutex::new(Schedule::default()));
+    let faults = Arc::default();
     let finished = Arc::new(Notify::new());
     let mut followers = Followers::default();
     loop {
         let state = states.borrow_and_update().clone();
         processes.mark_unchanged();
         followers.keep(executor.supervisor());
-        let next = pass(&executor, &state, &schedule, &finished);
+        let next = pass(&executor, &state, &schedule, &faults, &finished);
         let wait = next.map_or(Duration::MAX, |at| at.duration_since(Instant::now()));
         tokio::select! {
             changed = states.changed() => if changed.is_err() { return },
@@ -97,6 +101,7 @@ fn pass(
     executor: &Arc<Executor>,
     state: &PoolState,
     schedule: &Arc<Mutex<Schedule>>,
+    faults: &Arc<Mutex<stuck::Faults>>,
     finished: &Arc<Notify>,
 ) -> Option<Instant> {
     executor.trim_memory_cache(state);
@@ -110,6 +115,14 @@ fn pass(
     // Sort first the actions that a paused guest is waiting for, to keep its downtime short.
     actions.sort_by_key(|action| !is_in_downtime(action));
     let now = Instant::now();
+    let attempt_of = |action: &HostAction| match schedule::slot_of(state, action)? {
+        Slot::Process(key) => Some((key, Some(stuck::step(action)?))),
+        _ => None,
+    };
+    let silent = executor.supervisor().silent_processes().into_iter().map(|key| (key, None));
+    let current: BTreeSet<_> = actions.iter().filter_map(attempt_of).chain(silent).collect();
+    let stuck = lock(faults).lasting(now, &current);
+    actions.extend(state.stuck_processes_report(me, &stuck).map(|report| HostAction::Report(report.into())));
     let mut earliest = None;
     for action in actions {
         let Some(slot) = schedule::slot_of(state, &action) else { continue };
@@ -123,8 +136,14 @@ fn pass(
                 let (executor, finished) = (executor.clone(), finished.clone());
                 let mut done = SlotGuard { schedule: schedule.clone(), ticket, result: Finish::Failed };
                 let span = trace::span_of(state, &action);
+                let (faults, attempt) = (faults.clone(), attempt_of(&action));
                 let work = async move {
-                    match executor.execute(&action).await {
+                    let result = executor.execute(&action).await;
+                    if let Some(attempt) = attempt {
+                        let error = result.as_ref().err().filter(|error| error.is_local());
+                        lock(&faults).record(Instant::now(), attempt, error.map(ToString::to_string));
+                    }
+                    match result {
                         Ok(()) => {
                             match action {
                                 HostAction::Report(_)
@@ -166,12 +185,6 @@ impl Drop for SlotGuard {
     fn drop(&mut self) {
         lock(&self.schedule).finish(Instant::now(), self.ticket, self.result);
     }
-}
-
-fn lock(schedule: &Mutex<Schedule>) -> MutexGuard<'_, Schedule> {
-    // Ignore lock poisoning: every change to the schedule is completed under the lock, so the schedule stays
-    // consistent.
-    schedule.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 fn is_in_downtime(action: &HostAction) -> bool {

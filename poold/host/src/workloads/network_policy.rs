@@ -20,6 +20,22 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 const TOO_LARGE: &str = "its firewall names too many addresses, so the rules with the most peers allow nothing: use subnets or \
                          fewer different selectors";
 
+#[derive(PartialEq, Eq)]
+struct Policy {
+    nics: Vec<(MacAddress, NicPolicy)>,
+    hosts: String,
+}
+
+impl Policy {
+    /// Returns the message, without the addresses that the process has from the policy `before`.
+    fn message(&self, before: Option<&Self>) -> v1::NetworkPolicy {
+        let known =
+            before.iter().flat_map(|policy| &policy.nics).flat_map(|(_, nic)| nic.digests()).collect();
+        let nics = self.nics.iter().map(|(mac, nic)| (mac.to_string(), nic.message(&known)));
+        v1::NetworkPolicy { nics: nics.collect(), hosts: self.hosts.clone() }
+    }
+}
+
 /// Keeps a task for each configured VM process, so that one that hangs delays no other.
 pub async fn run(context: NodeContext, supervisor: Supervisor) {
     let (mut changes, mut tasks) = (supervisor.changed(), BTreeMap::<_, watch::Sender<_>>::new());
@@ -59,6 +75,7 @@ async fn follow(
     // The last state for which `sent` is known to be right.
     let mut resolved: Option<Arc<PoolState>> = None;
     let mut problem: Option<String> = None;
+    let mut keeps_peers = false;
     loop {
         let state = states.borrow_and_update().clone();
         let previous = resolved.take().filter(|_| sent.is_some());
@@ -69,16 +86,15 @@ async fn follow(
         } else if let Some(vm) = vm
             && let Some(machine) = supervisor.machine(key)
         {
-            let mut policy = v1::NetworkPolicy { hosts: state.container_hosts(vm), ..Default::default() };
-            problem = None;
-            for nic in &vm.running_spec().nics {
-                let NicPolicy { message, is_complete } = lock(&firewalls).of_nic(&state, vm, nic);
-                policy.nics.extend(nic.mac.map(|mac| (mac.to_string(), message)));
-                problem = problem.or((!is_complete).then(|| TOO_LARGE.to_owned()));
-            }
+            let nics = vm.running_spec().nics.iter();
+            let nics = nics.filter_map(|nic| Some((nic.mac?, lock(&firewalls).of_nic(&state, vm, nic))));
+            let policy = Policy { nics: nics.collect(), hosts: state.container_hosts(vm) };
+            problem = policy.nics.iter().any(|(_, nic)| !nic.is_complete).then(|| TOO_LARGE.to_owned());
             resolved = Some(state.clone());
             if sent.as_ref() != Some(&policy) {
-                let result = machine.set_network_policy(policy.clone()).await;
+                let message = policy.message(sent.as_ref().filter(|_| keeps_peers));
+                let result = machine.set_network_policy(message).await;
+                keeps_peers = result.as_ref().is_ok_and(|status| status.keeps_peers);
                 (has_failed, sent) = (result.is_err(), result.is_ok().then_some(policy));
                 if let Err(error @ (MachineError::Refused { .. } | MachineError::Failed { .. })) = result {
                     tracing::warn!(%error, "a network policy is not in force");

@@ -170,6 +170,11 @@ fn of_vm(state: &PoolState, vm: &Vm, now_ms: u64) -> Option<Condition> {
     if host.is_some_and(|host| !host.is_up()) {
         return None;
     }
+    if let Some(message) = explain::stuck_process(state, vm)
+        .filter(|_| vm.is_reported_running() || vm.desired == Desired::Stopped)
+    {
+        return Some(Condition::new(AlertKind::ProcessStuck, vm.id, format!("vm {}", vm.name), message));
+    }
     let word = state.vm_state(vm);
     let problem = explain::problem(state, vm, now_ms);
     // A VM that the pool has given up on has no host and is no longer desired to run; its `problem` gives the reason.
@@ -178,7 +183,9 @@ fn of_vm(state: &PoolState, vm: &Vm, now_ms: u64) -> Option<Condition> {
         VmState::Starting | VmState::Recovering => vm.desired != Desired::Stopped,
         // A running VM counts as down if it has a problem, such as waiting for disk space or crashing after each boot.
         VmState::Running | VmState::Paused => vm.desired == Desired::Running && problem.is_some(),
-        VmState::Migrating | VmState::Stopping => state.lost_target(vm).is_some(),
+        VmState::Migrating | VmState::Stopping => {
+            state.lost_target(vm).is_some() || state.stuck_process(vm).is_some()
+        }
         _ => false,
     };
     let message = match &problem {

@@ -50,7 +50,7 @@ const fn rule(
 use Severity::{Critical, Warning};
 
 /// All alert rules, in the order of the [`AlertKind`] variants.
-pub const RULES: [Rule; 39] = [
+pub const RULES: [Rule; 40] = [
     rule(
         AlertKind::NoQuorum,
         "no-quorum",
@@ -323,6 +323,13 @@ pub const RULES: [Rule; 39] = [
         (Critical, 30),
         "A host has stopped responding, and a recovery time above 30 s delays the restart of its VMs.",
         "Bring the host back, or wait until it is declared down.",
+    ),
+    rule(
+        AlertKind::ProcessStuck,
+        "process-stuck",
+        (Critical, 60),
+        "A VM's process does not respond, or its host keeps failing to put a change in force.",
+        "`poolctl vm explain NAME` names the cause and the command that ends the process.",
     ),
 ];
 

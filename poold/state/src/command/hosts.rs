@@ -3,7 +3,9 @@
 use crate::state::LinkFault;
 use crate::{
     form::is_default,
-    state::{CertificateFingerprint, Copies, HostAddresses, Impairment, QemuSupport, StoreSpace},
+    state::{
+        CertificateFingerprint, Copies, HostAddresses, Impairment, QemuSupport, StoreSpace, StuckProcess,
+    },
 };
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -117,6 +119,8 @@ pub enum HostCommand {
     SetLink { name: String, addresses: BTreeMap<HostId, Option<IpAddr>> },
     /// Reports which peers a host does not reach on which link.
     SetLinkFaults { host: HostId, faults: BTreeSet<LinkFault> },
+    /// Reports all VM processes with which a host can't go on.
+    SetStuckProcesses { host: HostId, processes: Vec<StuckProcess> },
 }
 
 /// The properties that a host reports when it joins.

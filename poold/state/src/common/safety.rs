@@ -28,6 +28,14 @@ pub enum Rule {
     RecoveryFindsSnapshots,
     /// An armed migration is aborted only once its target is known not to run the guest.
     AbortAwaitsProof,
+    /// A router that could not be set up does not keep its host unfenced.
+    RouterWithoutPortsIsFenced,
+    /// An operator's word that a host is off is refused while one of its guests renews a lease.
+    GuestLeasesRefuteConfirmation,
+    /// A data directory on another machine starts nothing while guests without a lease may run on the first.
+    OtherMachineAwaitsConfirmation,
+    /// A post-copy migration lasts until the target has all pages, even if one of its hosts is declared down.
+    PostCopyOutlastsVerdict,
 }
 
 impl Rule {

@@ -2,7 +2,7 @@
 
 use crate::{
     rejection::{ObjectKind, Rejection, VmRejection},
-    state::{Desired, HaPolicy, Host, HostState, PoolState, StartCause, Vm, VmState},
+    state::{Desired, HaPolicy, Host, HostState, Key, PoolState, StartCause, Vm, VmState},
 };
 use std::collections::BTreeMap;
 use types::{
@@ -278,7 +278,7 @@ impl PoolState {
         &self,
         host: HostId,
     ) -> impl Iterator<Item = (&crate::state::Volume, &crate::state::VolumeService)> {
-        self.volumes.values().filter_map(move |volume| {
+        self.volumes_with(Key::Host(host)).filter_map(move |volume| {
             let service = volume.service.as_ref()?;
             (service.host == host).then_some((volume, service))
         })
@@ -292,7 +292,7 @@ impl PoolState {
 
     /// Returns the VMs placed on a host.
     pub fn vms_on(&self, host: HostId) -> impl Iterator<Item = &Vm> {
-        self.vms.values().filter(move |vm| vm.placement == Some(host))
+        self.vms_with(Key::Host(host))
     }
 
     /// Returns the migrations that are queued or in progress.

@@ -30,7 +30,7 @@ use crate::{
     command::{ContainerCommand, FirewallCommand, NewExit, NewPrefix, NotificationCommand, PrivateCommand},
     state::{
         AbortProof, ChannelTransport, ContainerHealth, ContainerPhase, Handover, Impairment, MailSecurity,
-        Unfenced, VolumeHandover, WebhookFormat,
+        ProcessFault, Unfenced, VolumeHandover, WebhookFormat,
     },
 };
 use serde::{Serialize, de::DeserializeOwned};
@@ -170,6 +170,7 @@ fn shared() -> Shapes {
         HostMaintenance,
         HostState,
         Impairment,
+        ProcessFault,
         Unfenced,
         ListenAddress,
         TransferPurpose,

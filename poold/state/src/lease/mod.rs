@@ -1,4 +1,4 @@
-//! Host leases, failure detection and fencing: which hosts may run VMs. Two pure state machines; clocks serve liveness,
+//! Host leases, failure detection and fencing: which hosts may run VMs. Pure state machines; clocks serve liveness,
 //! and safety requires only that they run at about the same rate.
 //!
 //! ```text
@@ -9,6 +9,7 @@
 //! ```
 //! - [`HostLease`]: decides when a host renews its lease, and until when its VMs may run.
 //! - [`LeaseTable`]: the leader's record of renewals; declares hosts down (lost) and returned.
+//! - [`RouterGate`]: decides when a router may pass frames.
 //!
 //! Invariants: a host's deadline never moves backwards. Once the leader decides that a host is down, it grants that
 //! host no lease until the host's return is applied, so no fenced process resumes between the decision and its entry. A
@@ -16,13 +17,17 @@
 //! down. The exception is a host whose silence the predecessor recorded: the new leader continues that timer (see
 //! `silence`).
 
+mod fencing;
 mod guests;
 mod host;
+mod router_gate;
 mod silence;
 mod table;
 
+pub use fencing::{FencingStep, FencingView, ProcessLease};
 pub use guests::GuestRenewal;
 pub use host::{HostLease, HostLeaseCommand, HostLeaseEvent};
+pub use router_gate::{Gate, RouterCommand, RouterEvent, RouterGate};
 pub use table::{LeaseCommand, LeaseEvent, LeaseTable};
 
 #[cfg(test)]

@@ -209,8 +209,8 @@ impl Draft {
             foreseen.propose(Command::Host(HostCommand::HostLost { host: *host }));
         }
         foreseen.commands.clear();
-        let there = foreseen.lost_hosts().flat_map(|host| foreseen.state.index.vms_at(host));
-        let vms = there.filter_map(|id| foreseen.state.vms.get(&id)).filter(|vm| needs_recovery(vm));
+        let there = foreseen.lost_hosts().flat_map(|host| foreseen.state.vms_on(host));
+        let vms = there.filter(|vm| needs_recovery(vm));
         let mut waiting: Vec<(Reverse<u8>, VmId)> =
             vms.map(|vm| (Reverse(vm.spec.priority), vm.id)).collect();
         waiting.sort_unstable();

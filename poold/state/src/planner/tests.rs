@@ -76,7 +76,7 @@ fn a_host_that_is_silent_too_keeps_places_for_its_vms_and_gets_none() {
             pool.running_vm(&format!("there{number}"), hosts[2], HaPolicy::Restart);
         }
         pool.accept(Command::Host(HostCommand::HostLost { host: hosts[0] }));
-        let low = pool.state.index.vms_at(hosts[0]).next().expect("it was there");
+        let low = pool.state.vms_on(hosts[0]).next().expect("it was there").id;
         let suspects = BTreeSet::from([hosts[1]]);
         let silent = plan(&pool.state, &LeaderView { now_ms: pool.now_ms, suspects });
         let at_the_last = [recover(&pool, low, hosts[2])];

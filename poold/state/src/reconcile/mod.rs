@@ -75,5 +75,6 @@ pub fn reconcile(
     for workload in state.workloads_on(me) {
         host.placed(&workload, &mut actions);
     }
+    actions.extend(observed.iter().filter_map(|process| host.end_if_stuck(process)));
     actions
 }

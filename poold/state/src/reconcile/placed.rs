@@ -144,6 +144,16 @@ impl HostReconciler<'_> {
         }
     }
 
+    /// Returns the action that kills a stuck process of a VM that is stopped by force. The steps of a migration would wait
+    /// for that process to answer.
+    pub(super) fn end_if_stuck(&self, process: &ObservedProcess) -> Option<HostAction> {
+        self.state.process_fault(self.me, process.key)?;
+        let is_forced =
+            self.state.workload(process.key.subject)?.wanted == DesiredRunState::Ended(StopMode::Kill);
+        (is_forced && process.is_live())
+            .then_some(HostAction::Stop { process: process.key, mode: StopMode::Kill })
+    }
+
     /// Returns the action that destroys a process which matches no workload of this host, unless a running migration
     /// needs it.
     pub(super) fn outdated(&self, process: &ObservedProcess) -> Option<HostAction> {

@@ -23,7 +23,7 @@ fn owned_by(state: &PoolState, me: HostId) -> impl Iterator<Item = &Volume> {
             None => volume.service.as_ref().is_some_and(|service| service.serves_at(volume.epoch)),
         },
     };
-    state.volumes.values().filter(serves)
+    state.volumes_with(crate::state::Key::Host(me)).filter(serves)
 }
 
 /// Returns the next operations that this host's volume owners must perform in order with their writes.

@@ -168,6 +168,7 @@ pub fn recover(state: &PoolState, recovery: &Recovery<'_>) -> Result<(PoolState,
         state: PoolState {
             inventory: ReplicaInventory::default(),
             guest_leases: Default::default(),
+            stuck_processes: Default::default(),
             shutdown: None,
             ..state.clone()
         },

@@ -114,7 +114,17 @@ macro_rules! references {
 }
 
 impl PoolState {
-    references!(resolve_vm, Vm, vms, Vm);
+    /// Returns the VM with this name or id.
+    ///
+    /// # Errors
+    /// Fails if no VM or several VMs have this name or id.
+    pub fn resolve_vm(&self, text: &str) -> Result<&Vm, Unresolved> {
+        let exact = without_exact_mark(text);
+        let by_id = exact.parse().ok().and_then(|id| self.vms.get(&id));
+        let found = only(self.vms_named(exact).chain(by_id)).filter(|vm| vm.name == exact && exact != HIDDEN);
+        found.map_or_else(|| choose(ObjectKind::Vm, text, &named(&self.vms, |it| &it.name)), Ok)
+    }
+
     references!(resolve_image, Image, images, Image);
     references!(resolve_group, Group, groups, Group);
     references!(resolve_network, Network, networks, Network);
@@ -181,6 +191,12 @@ impl PoolState {
     /// # Errors
     /// Fails if the volume does not exist.
     pub fn resolve_volume(&self, text: &str) -> Result<&Volume, Unresolved> {
+        let exact = without_exact_mark(text);
+        let by_id = exact.parse().ok().and_then(|id| self.volumes.get(&id));
+        let found = only(self.volumes_named(exact).chain(by_id));
+        if let Some(volume) = found.filter(|it| it.name == exact && exact != HIDDEN && it.trashed.is_none()) {
+            return Ok(volume);
+        }
         let listed = named(&self.volumes, |it| if it.trashed.is_some() { HIDDEN } else { &it.name });
         let found = choose(ObjectKind::Volume, text, &listed);
         found.map_err(|unresolved| match text.split_once('@') {
@@ -331,6 +347,11 @@ fn named<'a, K: Ord + Clone + fmt::Display, V: Clone>(
         .filter(|(_, value)| name(value) != HIDDEN)
         .map(|(id, value)| Candidate { id: id.to_string(), name: name(value), value })
         .collect()
+}
+
+/// Returns the only object that a name can mean. This spares the usual reference the comparison with all objects.
+fn only<T>(mut objects: impl Iterator<Item = T>) -> Option<T> {
+    objects.next().filter(|_| objects.next().is_none())
 }
 
 /// Returns the objects of a table whose keys are their names, and which have no ids.

@@ -10,11 +10,11 @@
 
 use super::{
     BackupJob, Host, HostDisk, Migration, PoolState, Snapshot, SnapshotPurpose, SnapshotState, Table, Task,
-    TaskKind, Vm, Volume,
+    TaskKind, Vm, Volume, keys::KeyIndex,
 };
 use imbl::{OrdMap, OrdSet};
 use std::collections::BTreeSet;
-use types::{HostId, MigrationId, SnapshotId, StoreId, TaskId, VmId, VolumeId};
+use types::{HostId, MigrationId, SnapshotId, StoreId, TaskId, VolumeId};
 
 /// Incrementally maintained indexes of a pool state; see the [module documentation](self).
 #[derive(Debug, Clone, Default)]
@@ -22,7 +22,8 @@ pub struct Index {
     seen: IndexedTables,
     running_tasks: OrdSet<TaskId>,
     running_migrations: OrdSet<MigrationId>,
-    vms_at: OrdMap<HostId, OrdSet<VmId>>,
+    pub(super) vm_keys: KeyIndex<Vm>,
+    pub(super) volume_keys: KeyIndex<Volume>,
     replicas_at: OrdMap<StoreId, OrdSet<VolumeId>>,
     unsettled: OrdSet<VolumeId>,
     by_scrub: OrdSet<(u64, VolumeId)>,
@@ -35,7 +36,6 @@ pub struct Index {
 struct IndexedTables {
     hosts: Table<HostId, Host>,
     disks: Table<StoreId, HostDisk>,
-    vms: Table<VmId, Vm>,
     volumes: Table<VolumeId, Volume>,
     snapshots: Table<SnapshotId, Snapshot>,
     tasks: Table<TaskId, Task>,
@@ -55,7 +55,8 @@ impl Index {
     pub(crate) fn agrees_with(&self, other: &Self) -> bool {
         self.running_tasks == other.running_tasks
             && self.running_migrations == other.running_migrations
-            && self.vms_at == other.vms_at
+            && self.vm_keys.agrees_with(&other.vm_keys)
+            && self.volume_keys.agrees_with(&other.volume_keys)
             && self.replicas_at == other.replicas_at
             && self.unsettled == other.unsettled
             && self.by_scrub == other.by_scrub
@@ -71,11 +72,6 @@ impl Index {
     /// Returns the ids of all migrations that have not ended.
     pub(crate) fn running_migrations(&self) -> impl Iterator<Item = MigrationId> {
         self.running_migrations.iter().copied()
-    }
-
-    /// Returns the VMs placed on a host.
-    pub(crate) fn vms_at(&self, host: HostId) -> impl Iterator<Item = VmId> {
-        self.vms_at.get(&host).into_iter().flatten().copied()
     }
 
     /// Returns the volumes that need action now or may need it later. A volume is omitted only if it has its wanted
@@ -161,6 +157,8 @@ impl PoolState {
     pub(crate) fn update_index(&mut self) {
         let mut index = std::mem::take(&mut self.index);
         let (mut hosts, mut volumes) = (BTreeSet::new(), BTreeSet::new());
+        index.vm_keys.follow(&self.vms);
+        index.volume_keys.follow(&self.volumes);
         index.follow_work(self, &mut hosts);
         index.follow_hosts(self, &mut hosts);
         let of_hosts = hosts.into_iter().flat_map(|host| self.stores_of(host)).map(|store| store.id());
@@ -197,7 +195,7 @@ impl PoolState {
 }
 
 impl Index {
-    /// Updates the index with the changes to tasks, migrations and VM placements. Adds to `concerned` each host whose
+    /// Updates the index with the changes to tasks and migrations. Adds to `concerned` each host whose
     /// removal task changed.
     fn follow_work(&mut self, state: &PoolState, concerned: &mut BTreeSet<HostId>) {
         let tasks = std::mem::replace(&mut self.seen.tasks, state.tasks.clone());
@@ -210,14 +208,6 @@ impl Index {
         let migrations = std::mem::replace(&mut self.seen.migrations, state.migrations.clone());
         migrations.changes(&state.migrations, |id, _, new| {
             set(&mut self.running_migrations, *id, new.is_some_and(Migration::is_running).into());
-        });
-        let vms = std::mem::replace(&mut self.seen.vms, state.vms.clone());
-        vms.changes(&state.vms, |id, old, new| {
-            let (from, to) = (old.and_then(|vm| vm.placement), new.and_then(|vm| vm.placement));
-            if from != to {
-                from.into_iter().for_each(|host| place(&mut self.vms_at, host, *id, Membership::Out));
-                to.into_iter().for_each(|host| place(&mut self.vms_at, host, *id, Membership::In));
-            }
         });
     }
 

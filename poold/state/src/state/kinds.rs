@@ -46,7 +46,7 @@ fn pool() -> String {
         }
         internal revision silences impairments unfenced inventory clonings template_disks provisionings low_memory_hosts
             backup_sources backup_jobs temporary_vms requests index trash_purged_ms pending_recovery_time guest_leases shutdown
-            tunnels unfiltered_processes
+            tunnels unfiltered_processes stuck_processes
     }
 }
 

@@ -11,6 +11,7 @@ pub mod damage;
 pub mod event;
 pub mod host;
 mod index;
+mod keys;
 #[cfg(test)]
 mod kinds;
 mod metadata;
@@ -54,7 +55,7 @@ pub use damage::Damage;
 pub(crate) use event::host_down_text;
 pub use event::{Event, EventCause, EventKind, EventLog};
 pub use host::disk::{DiskProblem, HostDisk, Store};
-pub use host::health::{GuestLease, Impairment, Unfenced};
+pub use host::health::{GuestLease, Impairment, ProcessFault, StuckProcess, Unfenced};
 pub use host::link::{HostLinks, Link, LinkFault};
 pub use host::qemu::{LibtpmsRelease, QemuSupport};
 pub use host::record::{
@@ -62,6 +63,7 @@ pub use host::record::{
     Token, TokenState, ZONE_LABEL,
 };
 pub use index::Index;
+pub(crate) use keys::Key;
 pub use metadata::{Labelled, Metadata, SetMember};
 pub use migration::handover::{AbortProof, Handover, VolumeHandover};
 pub use migration::record::{
@@ -136,6 +138,8 @@ pub struct PoolState {
     pub impairments: BTreeSet<(HostId, Impairment)>,
     #[serde(default, skip_serializing_if = "is_default")]
     pub unfenced: Table<HostId, Unfenced>,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub stuck_processes: Table<HostId, Vec<StuckProcess>>,
     /// Tokens that authorise a host to join the pool or to replace its key.
     pub tokens: Table<TokenId, Token>,
     pub vms: Table<VmId, Vm>,

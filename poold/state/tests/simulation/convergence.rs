@@ -2,6 +2,7 @@
 
 use super::disks::Disks;
 use super::host::Host;
+use super::waits::Object;
 use super::world::World;
 use pool_state::{
     Command,
@@ -35,6 +36,11 @@ impl World {
         }
         if let Some(host) = state.hosts.values().find(|host| !host.is_up()) {
             return Some(format!("{} is {}", host.name, host.state));
+        }
+        if let Some((object, (step, _))) =
+            self.waits.steps.iter().find(|(object, _)| !matches!(object, Object::Vm(_)))
+        {
+            return Some(format!("I6: {object:?} is {step}"));
         }
         for vm in state.vms.values() {
             let running = |host: &Host| {

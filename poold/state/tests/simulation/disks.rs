@@ -20,6 +20,7 @@ use super::world::World;
 use pool_state::{
     Command, Rejection,
     command::{IsrChange, VolumeCommand, VolumeStart},
+    lease::GuestRenewal,
     state::{Holder, IsrMember, StoredDisk, Volume},
 };
 use std::collections::{BTreeMap, BTreeSet};
@@ -93,10 +94,26 @@ impl World {
     }
 
     /// Returns whether a process on host `from` can reach a store, which is served by its host's daemon.
-    fn reaches(&self, from: usize, to: StoreId) -> bool {
+    pub fn reaches(&self, from: usize, to: StoreId) -> bool {
         let there = self.index_of(HostId(to.0));
         let serves = self.hosts[there].works(self.now_ms);
-        serves && (from == there || !(self.hosts[from].cut || self.hosts[there].cut))
+        serves
+            && (from == there
+                || [from, there].iter().all(|at| !self.hosts[*at].cut && !self.hosts[*at].is_storage_cut))
+    }
+
+    /// Returns the lease renewal of a process, if it can write and one of its replicas can forward that to the leader.
+    pub fn guest_renewal(&self, host: usize, key: Key) -> Option<GuestRenewal> {
+        let owner = self.owners.get(&(host, key))?;
+        let reached = owner.isr.iter().filter(|member| self.reaches(host, member.store));
+        let forwards =
+            |member: &IsrMember| self.hosts[self.index_of(HostId(member.store.0))].is_connected(self.now_ms);
+        let can_write = reached.clone().count() >= self.committed.volumes.get(&owner.volume)?.min_isr();
+        (can_write && reached.clone().any(forwards)).then_some(GuestRenewal {
+            volume: owner.volume,
+            volume_epoch: owner.epoch,
+            process_epoch: key.1,
+        })
     }
 
     /// Drops a random suffix of the unflushed writes in a host's replicas, as a power loss does.
@@ -111,10 +128,18 @@ impl World {
         }
     }
 
+    pub fn is_diskless(&self, vm: VmId) -> bool {
+        self.committed.vms.get(&vm).is_some_and(|vm| vm.spec.disks.is_empty())
+    }
+
     /// Attaches a VM's process to its volumes at `epoch`. Returns `None` if that is not possible yet, and `Some(false)`
     /// if the volumes have another owner.
     pub fn volumes_accept(&mut self, host: usize, key: Key, epoch: Epoch) -> Option<bool> {
         let vm = key.0;
+        if self.is_diskless(vm) {
+            self.active.insert(vm, epoch);
+            return Some(true);
+        }
         if self.hosts[host].cut {
             return None;
         }
@@ -257,7 +282,7 @@ impl World {
                 continue;
             };
             let Some(mut owner) = self.owners.remove(&(host, key)) else { continue };
-            if self.work(host, &mut owner, executes) {
+            if self.hosts[host].hangs(key) || self.work(host, &mut owner, executes) {
                 self.owners.insert((host, key), owner);
             }
         }
@@ -394,8 +419,10 @@ impl World {
         let known = self.hosts[host].state.volumes.get(&owner.volume);
         let replicas = known.map(|volume| volume.replicas.clone()).unwrap_or_default();
         let through: Vec<StoreId> = replicas.into_iter().filter(|it| self.reaches(host, *it)).collect();
-        if let Some(through) = self.rng.pick_any(&through) {
-            self.propose(self.index_of(HostId(through.0)), command);
+        if let Some(through) = self.rng.pick_any(&through).map(|store| self.index_of(HostId(store.0)))
+            && leaves.is_none_or(|member| self.forwards_eviction(through, owner.volume, member.store))
+        {
+            self.propose(through, command);
         }
     }
 

@@ -5,7 +5,7 @@ use super::world::World;
 use pool_state::{
     Command,
     command::{HostCommand, MigrationCommand, PoolCommand, SetVm, SetVolume, VmCommand, VolumeCommand},
-    state::{HaPolicy, MigrationOptions, StopMode, TaskKind},
+    state::{HaPolicy, MigrationOptions, MigrationPolicy, StopMode, TaskKind},
 };
 use types::{ByteCount, MigrationId, VmId, VolumeId};
 
@@ -27,6 +27,9 @@ impl World {
             if world.rng.percent(6) {
                 world.ask_for_something();
             }
+            if world.rng.percent(2) {
+                world.misjudge_unmanaged_host();
+            }
         });
         self.has_faults = false;
         self.clients.are_at_work = false;
@@ -42,13 +45,8 @@ impl World {
         let at = self.index_of(migration.target);
         self.note(|| format!("h{} dies with what arrives by {id}", at + 1));
         if self.rng.percent(50) {
-            if self.leader == Some(at) {
-                self.leader = None;
-            }
-            let repair_ms = self.now_ms + self.rng.range(500, 9_000);
-            self.hosts[at].repair_ms = repair_ms;
-            self.hosts[at].lose_power();
-            self.lose_unflushed(at);
+            self.hosts[at].repair_ms = self.now_ms + self.rng.range(500, 9_000);
+            self.cut_power(at);
         } else if let Some(process) = self.hosts[at].processes.get_mut(&(migration.vm, migration.to_epoch()))
         {
             *process = Process::new(None, 0);
@@ -56,9 +54,17 @@ impl World {
         }
     }
 
+    pub fn cut_power(&mut self, host: usize) {
+        self.leader = self.leader.filter(|leader| *leader != host);
+        self.hosts[host].lose_power();
+        self.lose_unflushed(host);
+    }
+
     fn repair(&mut self) {
+        self.end_hangs(self.now_ms);
         for host in 0..self.size.hosts {
-            let broken = !self.hosts[host].power || !self.hosts[host].daemon || self.hosts[host].cut;
+            let it = &self.hosts[host];
+            let broken = !it.power || !it.daemon || it.cut || it.is_storage_cut;
             if broken && self.now_ms >= self.hosts[host].repair_ms {
                 self.note(|| format!("h{} is repaired", host + 1));
                 self.repair_host(host);
@@ -66,10 +72,16 @@ impl World {
         }
     }
 
+    fn end_hangs(&mut self, until_ms: u64) {
+        for process in self.hosts.iter_mut().flat_map(|host| host.processes.values_mut()) {
+            process.hang.take_if(|hang| hang.end <= until_ms);
+        }
+    }
+
     pub fn repair_host(&mut self, host: usize) {
         let timing = self.timing;
         let it = &mut self.hosts[host];
-        it.cut = false;
+        (it.cut, it.is_storage_cut) = (false, false);
         it.dirty = true;
         if !it.power || !it.daemon {
             it.start(&timing);
@@ -81,12 +93,8 @@ impl World {
         self.note(|| "the power of a rack fails".to_owned());
         for host in 0..self.size.hosts {
             if self.rng.percent(60) && self.hosts[host].power {
-                if self.leader == Some(host) {
-                    self.leader = None;
-                }
                 self.hosts[host].repair_ms = self.now_ms + self.rng.range(500, 9_000);
-                self.hosts[host].lose_power();
-                self.lose_unflushed(host);
+                self.cut_power(host);
             }
         }
     }
@@ -96,33 +104,45 @@ impl World {
             return self.break_rack();
         }
         let host = self.rng.below(self.size.hosts as u64) as usize;
+        if self.rng.percent(3) && self.hosts[host].power && !self.hosts[host].awaits_former_machine {
+            return self.copy_data_directory(host);
+        }
         // In a large pool a random fault would rarely hit the Raft leader, so pick the leader deliberately in some
         // cases.
         let host = match self.leader {
             Some(leader) if self.size.hosts > LARGE && self.rng.percent(25) => leader,
             _ => host,
         };
-        let (kind, pause) = (self.rng.below(6), self.rng.range(500, 9_000));
+        let (kind, pause) = (self.rng.below(9), self.rng.range(500, 9_000));
         self.note(|| format!("h{} breaks: {kind} for {pause}", host + 1));
         let now_ms = self.now_ms;
         // A power loss or daemon crash ends the host's Raft leadership, however quickly the daemon returns.
-        if self.leader == Some(host) && kind < 2 {
+        if self.leader == Some(host) && matches!(kind, 0 | 1 | 6) {
             self.leader = None;
         }
         let it = &mut self.hosts[host];
         it.repair_ms = now_ms + pause;
         match kind {
-            0 => {
-                it.lose_power();
-                self.lose_unflushed(host);
-            }
-            1 => {
+            0 => self.cut_power(host),
+            1 | 6 => {
                 it.daemon = false;
                 it.leads = false;
                 it.busy.clear();
             }
             2 | 3 => it.cut = true,
             4 => it.stalled_until_ms = now_ms + pause / 3,
+            7 => it.is_storage_cut = true,
+            8 => {
+                // A process of a migration is the more interesting victim.
+                let live = it
+                    .processes
+                    .values_mut()
+                    .filter(|process| process.state.is_some() && process.hang.is_none());
+                if let Some(process) = live.max_by_key(|process| process.migration.as_ref().map(|it| it.id()))
+                {
+                    process.hang = Some(now_ms..now_ms + 2 * pause);
+                }
+            }
             _ => {
                 if let Some(process) = it.processes.values_mut().next() {
                     *process = Process::new(None, 0);
@@ -138,17 +158,21 @@ impl World {
         let hosts: Vec<usize> = (0..self.size.hosts).collect();
         let (Some(vm), Some(at)) = (self.rng.pick_any(&vms), self.rng.pick_any(&hosts)) else { return };
         let host = self.hosts[at].id;
-        let command = match self.rng.below(21) {
+        let command = match self.rng.below(26) {
             0..3 => Command::Vm(VmCommand::start(vm, None)),
             3 => Command::Vm(VmCommand::stop(vm, StopMode::Clean)),
             4 => Command::Vm(VmCommand::PauseVm { vm }),
             5 => Command::Vm(VmCommand::ResumeVm { vm }),
-            6..9 => {
+            21 => Command::Pool(PoolCommand::HaDisarm),
+            22 | 23 => Command::Pool(PoolCommand::HaArm),
+            6..9 | 24 | 25 => {
                 let target = self.rng.percent(50).then_some(host);
+                let policy =
+                    if self.rng.percent(40) { MigrationPolicy::PostCopy } else { MigrationPolicy::Default };
                 Command::Migration(MigrationCommand::StartMigration {
                     vm,
                     target,
-                    options: MigrationOptions::default(),
+                    options: MigrationOptions { policy, ..MigrationOptions::default() },
                 })
             }
             9 => Command::Host(HostCommand::DrainHost { host }),
@@ -196,9 +220,13 @@ impl World {
         })))
     }
 
-    /// Repairs all faults, cancels drains, restores and balances, uncordons all hosts, and lifts the recovery hold.
+    /// Repairs all faults, cancels drains, restores and balances, uncordons all hosts, and lets recovery go on.
     pub fn heal(&mut self) {
-        (0..self.size.hosts).for_each(|host| self.repair_host(host));
+        for host in 0..self.size.hosts {
+            self.retire_former_machines(host);
+            self.repair_host(host);
+        }
+        self.end_hangs(u64::MAX);
         self.hosts.iter_mut().for_each(|host| host.stalled_until_ms = 0);
         self.run_until(self.now_ms + 2 * self.timing.election_max_ms, |_| {});
         let of_pool = |kind| {
@@ -212,5 +240,6 @@ impl World {
             self.commit(Command::Host(HostCommand::UncordonHost { host: *host }));
         }
         self.commit(Command::Pool(PoolCommand::HaResume));
+        self.commit(Command::Pool(PoolCommand::HaArm));
     }
 }

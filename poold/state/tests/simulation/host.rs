@@ -1,20 +1,23 @@
 //! A simulated host: its power, daemon, lease and VM processes.
 
+use super::{leases::Fencing, post_copy::MissingPages, routers::Router, storage_links::CUT_OFF_AFTER_MS};
 use pool_state::{
     PoolState, Timing,
-    lease::{HostLease, LeaseTable},
+    lease::{HostLease, LeaseEvent, LeaseTable},
     reconcile::{
         DevicesDigest, ObservedHandover, ObservedMemory, ObservedMigration, ObservedProcess, VolumesDigest,
     },
     state::CertificateFingerprint,
+    storage_link::StorageLink,
 };
 use std::{
     collections::{BTreeMap, BTreeSet},
+    ops::Range,
     sync::Arc,
 };
 use types::{
-    Epoch, HostId, ProcessKey, ProcessState, VmId,
-    process::{HandoverPhase, TargetPhase},
+    Epoch, HostId, NetworkId, ProcessKey, ProcessState, VmId,
+    process::{HandoverPhase, MemoryPhase, SourcePhase, TargetPhase},
 };
 
 /// Identifies a VM process by its VM and epoch.
@@ -41,6 +44,12 @@ pub struct Process {
     pub held_by_memory: bool,
     /// Set once the process has released or accepted the guest.
     pub handover: Option<HandoverPhase>,
+    pub fencing: Fencing,
+    /// The times at which the process has stopped, and at which it goes on if faults are still being repaired.
+    pub hang: Option<Range<u64>>,
+    /// What a post-copy guest lacks, and whether its source has that.
+    pub missing: Option<MissingPages>,
+    pub has_missing_pages: bool,
 }
 
 impl Process {
@@ -57,6 +66,10 @@ impl Process {
             memory: None,
             held_by_memory: false,
             handover: None,
+            fencing: Fencing::default(),
+            hang: None,
+            missing: None,
+            has_missing_pages: false,
         }
     }
 
@@ -69,6 +82,37 @@ impl Process {
             && !self.held_by_memory
             && !self.fenced
             && now_ms < self.fence_ms
+            && self.hang.is_none()
+            && !matches!(self.migration, Some(ObservedMigration::Target { phase: TargetPhase::Starved, .. }))
+    }
+
+    /// Returns whether the process is sending, fetching or saving pages, which is progress that the pool state does not show.
+    pub fn moves_memory(&self) -> bool {
+        let migrates = matches!(
+            self.migration,
+            Some(
+                ObservedMigration::Source { phase: SourcePhase::Copying, .. }
+                    | ObservedMigration::Target { phase: TargetPhase::Filling, .. }
+            )
+        );
+        self.hang.is_none()
+            && (migrates || self.memory.as_ref().is_some_and(|it| it.phase == MemoryPhase::Saving))
+    }
+
+    fn seen_migration(&self) -> Option<ObservedMigration> {
+        let mut migration = self.migration.clone()?;
+        match &mut migration {
+            ObservedMigration::Source { phase: phase @ SourcePhase::Done, .. } if self.has_missing_pages => {
+                *phase = SourcePhase::Committed;
+            }
+            ObservedMigration::Target { phase: phase @ TargetPhase::Resumed, .. }
+                if self.missing.is_some() =>
+            {
+                *phase = TargetPhase::Filling;
+            }
+            _ => {}
+        }
+        Some(migration)
     }
 
     fn seen_state(&self) -> Option<ProcessState> {
@@ -94,6 +138,14 @@ pub struct Host {
     pub power: bool,
     /// Whether the host is partitioned from all others.
     pub cut: bool,
+    /// Whether only its link to the other block stores is lost.
+    pub is_storage_cut: bool,
+    pub link: StorageLink,
+    /// Whether the data directory was last used on another machine, whose guests may still run.
+    pub awaits_former_machine: bool,
+    pub routers: BTreeMap<NetworkId, Router>,
+    /// Whether its routers can't be set up.
+    pub lacks_bridge: bool,
     /// Time until which the daemon is starved of CPU. The host's VMs keep running.
     pub stalled_until_ms: u64,
     /// Time at which the host's current fault is repaired.
@@ -122,6 +174,11 @@ impl Host {
             daemon: true,
             power: true,
             cut: false,
+            is_storage_cut: false,
+            link: StorageLink::new(id, CUT_OFF_AFTER_MS),
+            awaits_former_machine: false,
+            routers: BTreeMap::new(),
+            lacks_bridge: false,
             stalled_until_ms: 0,
             repair_ms: 0,
             state,
@@ -146,10 +203,24 @@ impl Host {
         self.works(now_ms) && !self.cut
     }
 
+    pub fn hangs(&self, key: Key) -> bool {
+        self.processes.get(&key).is_some_and(|process| process.hang.is_some())
+    }
+
+    /// Applies the log up to `state`. Every host follows the silences, in case it becomes the leader.
+    pub fn adopt(&mut self, now_ms: u64, state: &Arc<PoolState>) {
+        self.dirty |= self.state.revision != state.revision;
+        self.state = state.clone();
+        self.table.handle(
+            now_ms,
+            LeaseEvent::Silences(state.silences.iter().map(|(host, it)| (*host, *it)).collect()),
+        );
+    }
+
     pub fn observe(&self) -> Vec<ObservedProcess> {
         let observed = self.processes.iter().map(|(&(vm, epoch), process)| ObservedProcess {
             certificate: Some(CertificateFingerprint([7; 32])),
-            migration: process.migration.clone(),
+            migration: process.seen_migration(),
             volumes: process.digest,
             // The other VMs stand for processes of an older release.
             can_hand_over: !(vm.0 + epoch.0).is_multiple_of(4),
@@ -166,6 +237,7 @@ impl Host {
         self.power = false;
         self.leads = false;
         self.busy.clear();
+        self.routers.clear();
         for process in self.processes.values_mut() {
             *process = Process::new(None, 0);
         }
@@ -180,6 +252,10 @@ impl Host {
         self.daemon = true;
         self.lease = HostLease::new(timing);
         self.table = LeaseTable::new(*timing);
+        self.link = StorageLink::new(self.id, CUT_OFF_AFTER_MS);
+        self.routers
+            .values_mut()
+            .for_each(|router| *router = Router { kernel: router.kernel, ..Router::default() });
         self.dirty = true;
     }
 

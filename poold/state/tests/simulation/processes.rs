@@ -25,10 +25,36 @@ pub fn vm_key(process: ProcessKey) -> Key {
     }
 }
 
+/// Returns the process that must answer for an action to succeed.
+fn addressee(state: &PoolState, action: &HostAction) -> Option<ProcessKey> {
+    match action {
+        HostAction::Pause { process }
+        | HostAction::Resume { process }
+        | HostAction::UpdateVolumes { process, .. }
+        | HostAction::SetDevices { process, .. }
+        | HostAction::SaveMemory { process }
+        | HostAction::EndSave { process }
+        | HostAction::UseMemory { process }
+        | HostAction::WithdrawMigration { process, .. } => Some(*process),
+        HostAction::PrepareIncoming { migration } | HostAction::ActivateIncoming { migration } => {
+            Some(state.migrations.get(migration)?.target_key())
+        }
+        HostAction::StartOutgoing { migration }
+        | HostAction::ProposeCommit { migration, .. }
+        | HostAction::ReportCommitted { migration }
+        | HostAction::ResumeAfterAbort { migration }
+        | HostAction::TakeBack { migration } => Some(state.migrations.get(migration)?.source_key()),
+        _ => None,
+    }
+}
+
 impl World {
     /// Carries out a reconciler action on a host.
     pub fn act(&mut self, host: usize, action: HostAction) {
         let state = self.hosts[host].state.clone();
+        if addressee(&state, &action).is_some_and(|process| self.hosts[host].hangs(vm_key(process))) {
+            return;
+        }
         match action {
             HostAction::Report(command) => self.propose(host, command),
             HostAction::Start { process } => self.spawn(host, process),
@@ -89,6 +115,9 @@ impl World {
             return;
         }
         let Some(vm) = state.vms.get(&key.0) else { return };
+        if state.is_cut_off(vm, self.hosts[host].id) {
+            return state.relocate_stranded(vm).into_iter().for_each(|command| self.propose(host, command));
+        }
         let fence_ms = self.fence_of_new(host, vm);
         let mut process = Process::new(ProcessState::Starting, fence_ms);
         if let Some(memory) = vm.memory_to_load() {
@@ -109,6 +138,10 @@ impl World {
         };
         if self.hosts[host].cut {
             return;
+        }
+        if self.is_diskless(key.0) && self.active.get(&key.0).is_some_and(|last| *last == handed) {
+            return self
+                .violate(format!("I1: {} returns to its source, although it has run on the target", key.0));
         }
         let may_go_on =
             now == (handed.next(), key.1) && self.active.get(&key.0).is_none_or(|last| *last < handed);
@@ -180,7 +213,7 @@ impl World {
             return;
         }
         process.migration = Some(source_of(id, SourcePhase::Copying));
-        process.handover = None;
+        (process.handover, process.has_missing_pages) = (None, false);
         let delay = self.rng.range(200, 3_000);
         self.after(delay, Event::Copied { host, boot, key });
     }
@@ -191,18 +224,24 @@ impl World {
         let target = self.index_of(migration.target);
         let there = vm_key(migration.target_key());
         // Postpone sending the last memory pages until all of the guest's disk writes are acknowledged.
-        if self.owners.get(&(host, key)).is_some_and(|owner| !owner.is_quiet()) {
+        let is_quiet = self.owners.get(&(host, key)).is_none_or(|owner| owner.is_quiet());
+        // A source gives up after a few seconds if its writes stall.
+        if !is_quiet && !self.rng.percent(1) {
             let boot = self.hosts[host].boot;
             return self.after(100, Event::Copied { host, boot, key });
         }
         let reaches = !self.hosts[host].cut && !self.hosts[target].cut && self.hosts[target].power;
         let listens = self.hosts[target].processes.get(&there).is_some_and(|process| {
             !process.held_by_migration
+                && process.hang.is_none()
                 && process.state == Some(ProcessState::Incoming)
                 && process.migration.as_ref().is_some_and(|seen| seen.id() == id)
         });
-        let ok = reaches && listens;
+        let ok = reaches && listens && is_quiet;
         if ok {
+            if migration.options.policy.is_post_copy() {
+                self.begin_post_copy(id, (host, key), (target, there));
+            }
             self.hosts[target].target_phase(there, TargetPhase::Ready);
             self.hosts[target].dirty = true;
             let known = &self.hosts[target].state;
@@ -236,6 +275,9 @@ impl World {
             return;
         };
         process.handover = Some(HandoverPhase::Reopened);
+        if self.committed.vms.get(&target.1.0).is_some_and(|vm| vm.spec.disks.is_empty()) {
+            self.active.insert(target.1.0, target.1.1);
+        }
         if let Some(owner) = owner.filter(|_| self.rng.percent(80)) {
             (process.state, process.handover) = (Some(ProcessState::Running), Some(phase));
             self.hosts[target.0].target_phase(target.1, TargetPhase::Resumed);

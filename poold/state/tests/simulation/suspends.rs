@@ -50,12 +50,13 @@ impl World {
             return self.end_save(host, key);
         }
         process.held_by_memory = true;
-        let Some(disk) = self.flush(host, key) else {
+        let disk = self.flush(host, key);
+        if disk.is_none() && !self.is_diskless(key.0) {
             return self.after(DRAIN_MS, Event::Saved { host, boot, key });
-        };
+        }
         let process = self.hosts[host].processes.get_mut(&key);
         if let Some(memory) = process.and_then(|process| process.memory_in(MemoryPhase::Saving)) {
-            (memory.phase, memory.disks) = (MemoryPhase::Saved, vec![disk]);
+            (memory.phase, memory.disks) = (MemoryPhase::Saved, disk.into_iter().collect());
         }
     }
 

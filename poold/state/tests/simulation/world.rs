@@ -12,15 +12,15 @@ use pool_state::{
         UpdateHost, VmCommand, VolumeCommand,
     },
     invariants,
-    lease::{HostLeaseCommand, HostLeaseEvent, LeaseCommand, LeaseEvent},
+    lease::{GuestRenewal, HostLeaseEvent, LeaseEvent},
     planner::{LeaderView, plan},
     reconcile::{HostAction, reconcile},
     spec::VmSpec,
-    state::{CertificateFingerprint, ContentHash, HaPolicy},
+    state::{CertificateFingerprint, ContentHash, HaPolicy, ProcessFault, StuckProcess},
 };
 use sim_core::{agenda::Agenda, random::Random};
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
-use types::{ByteCount, Epoch, HostId, Incarnation, ProcessKey, Subject, VmId};
+use types::{ByteCount, Epoch, HostId, Incarnation, Subject, VmId};
 
 /// The size of a simulated pool.
 #[derive(Clone, Copy)]
@@ -39,9 +39,11 @@ impl Size {
 /// Time within which the pool must converge after all faults are healed, with the fast timing profile.
 const REST_MS: u64 = 60_000;
 /// Interval between clock ticks on all hosts.
-const TICK_MS: u64 = 50;
+pub const TICK_MS: u64 = 50;
 /// Interval between reconciler passes while nothing changes.
 const PASS_MS: u64 = 500;
+/// Time after which a host reports a process that hangs, with fast timing.
+const HUNG_AFTER_MS: u64 = 2_500;
 
 /// A scheduled event of the simulation.
 pub enum Event {
@@ -51,6 +53,10 @@ pub enum Event {
     Renewal { from: usize, to: usize, sent_ms: u64 },
     /// The answer to a lease renewal reaches the host.
     Answer { to: usize, sent_ms: u64, ttl_ms: u64 },
+    /// A VM process's own lease renewal reaches the leader.
+    GuestRenewal { host: usize, boot: u32, key: Key, renewal: GuestRenewal, sent_ms: u64 },
+    /// The leader's grant reaches that process.
+    GuestGrant { host: usize, boot: u32, key: Key, deadline_ms: u64 },
     /// A host carries out a reconciler action.
     Act { host: usize, boot: u32, slot: String, action: Box<HostAction> },
     /// A VM finishes booting, provided that it can take over its volumes.
@@ -87,6 +93,10 @@ pub struct World {
     pub active: BTreeMap<VmId, Epoch>,
     /// Number of VMs that resumed on their migration's source after the target died.
     pub taken_back: usize,
+    /// The numbers of guest leases that were granted, of post-copies that ended, and of remedies.
+    pub guest_grants: usize,
+    pub post_copies: usize,
+    pub remedies_followed: usize,
     /// The simulated replicas of all VM disks.
     pub disks: Disks,
     /// The simulated volume owners that run in the VM processes.
@@ -119,6 +129,9 @@ impl World {
             agenda: Agenda::default(),
             active: BTreeMap::new(),
             taken_back: 0,
+            guest_grants: 0,
+            post_copies: 0,
+            remedies_followed: 0,
             disks: Disks::default(),
             owners: BTreeMap::new(),
             newest_seen_revision: 0,
@@ -189,8 +202,22 @@ impl World {
         }
         spec.ha = if number % 4 == 3 { HaPolicy::None } else { HaPolicy::Restart };
         spec.priority = number as u8;
-        let vm =
-            self.commit(VmCommand::CreateVm(Box::new(CreateVm { name: format!("vm{number}"), spec })).into());
+        self.start_new_vm(format!("vm{number}"), spec);
+    }
+
+    /// Adds VMs without a disk, which no epoch fences, and private networks, whose routers some hosts can't set up.
+    pub fn add_variety(&mut self) {
+        for (number, ha) in [HaPolicy::None, HaPolicy::Restart].into_iter().enumerate() {
+            let kernel = self.committed.images.keys().next_back().copied();
+            let spec = VmSpec { vcpus: 1, memory: ByteCount(1 << 28), kernel, ha, ..VmSpec::default() };
+            self.start_new_vm(format!("diskless{number}"), spec);
+            self.create_private_network(number as u8);
+        }
+        self.hosts.iter_mut().for_each(|host| host.lacks_bridge = self.rng.percent(20));
+    }
+
+    fn start_new_vm(&mut self, name: String, spec: VmSpec) {
+        let vm = self.commit(VmCommand::CreateVm(Box::new(CreateVm { name, spec })).into());
         let Some(Outcome::Vm(vm)) = vm else { panic!("a VM") };
         self.commit(Command::Vm(VmCommand::start(vm, None)));
     }
@@ -264,7 +291,7 @@ impl World {
     }
 
     /// Returns a random delay for a message, or `None` if the message is lost.
-    fn message(&mut self) -> Option<u64> {
+    pub fn message(&mut self) -> Option<u64> {
         let lost = self.rng.percent(3);
         let delay = if self.rng.percent(5) { self.rng.range(50, 800) } else { self.rng.range(1, 20) };
         (!lost).then_some(delay)
@@ -276,7 +303,7 @@ impl World {
         }
     }
 
-    fn connected(&self) -> usize {
+    pub fn connected(&self) -> usize {
         self.hosts.iter().filter(|host| host.is_connected(self.now_ms)).count()
     }
 
@@ -327,10 +354,27 @@ impl World {
         if let Some((vm, count)) = running.into_iter().find(|(_, count)| *count > 1) {
             self.violate(format!("I1: {count} copies of {vm} run"));
         }
+        self.check_single_router();
     }
 
     fn handle(&mut self, event: Event) {
+        if let Event::Booted { host, key, .. }
+        | Event::Copied { host, key, .. }
+        | Event::DowntimeExpired { host, key, .. }
+        | Event::Saved { host, key, .. }
+        | Event::Activated { host, key, .. }
+        | Event::GuestGrant { host, key, .. } = event
+            && self.hosts[host].hangs(key)
+        {
+            return self.after(PASS_MS, event);
+        }
         match event {
+            Event::GuestRenewal { host, boot, key, renewal, sent_ms } => {
+                self.answer_guest(host, boot, key, renewal, sent_ms);
+            }
+            Event::GuestGrant { host, boot, key, deadline_ms } => {
+                self.on_process(host, boot, |it| it.grant_guest(host, key, deadline_ms));
+            }
             Event::Propose { from, command } => {
                 if self.has_quorum() && self.hosts[from].is_connected(self.now_ms) {
                     self.commit(command);
@@ -375,69 +419,19 @@ impl World {
         }
     }
 
-    fn renewal(&mut self, from: usize, to: usize, sent_ms: u64) {
-        let now_ms = self.now_ms;
-        let reachable = from == to || (self.hosts[from].is_connected(now_ms) && !self.hosts[to].cut);
-        if !reachable || !self.hosts[to].works(now_ms) || !self.hosts[to].leads {
-            return;
-        }
-        let id = self.hosts[from].id;
-        let leader = &mut self.hosts[to];
-        let state = leader.state.hosts.get(&id).map(|host| host.state);
-        let quorum_age_ms = now_ms - leader.proof_ms;
-        let answers = leader.table.handle(now_ms, LeaseEvent::Renewal { host: id, state, quorum_age_ms });
-        for answer in answers {
-            if let (LeaseCommand::Answer { ttl_ms, .. }, Some(delay)) = (answer, self.message()) {
-                self.after(delay, Event::Answer { to: from, sent_ms, ttl_ms });
-            }
-        }
-    }
-
-    fn lease_commands(&mut self, host: usize, commands: Vec<HostLeaseCommand>) {
-        for command in commands {
-            match command {
-                HostLeaseCommand::SendRenewal => {
-                    let believed =
-                        self.hosts.iter().position(|other| other.leads && other.id == self.hosts[host].id);
-                    let to = believed.or(self.leader);
-                    if let (Some(to), Some(delay)) = (to, self.message()) {
-                        self.after(delay, Event::Renewal { from: host, to, sent_ms: self.now_ms });
-                    }
-                }
-                HostLeaseCommand::Deadline { boottime_ns } => {
-                    self.pass_lease_on(host, boottime_ns / 1_000_000)
-                }
-            }
-        }
-    }
-
-    /// Gives a host's processes a new lease deadline. A fenced process gets it only if the pool state confirms that it
-    /// may still run there.
-    fn pass_lease_on(&mut self, host: usize, deadline_ms: u64) {
-        let confirmed = self.read(host);
-        let id = self.hosts[host].id;
-        let lag_ms = self.rng.below(self.timing.fence_exit_ms);
-        let now_ms = self.now_ms;
-        for ((vm, epoch), process) in &mut self.hosts[host].processes {
-            if now_ms >= process.fence_ms && process.fence_ms != 0 {
-                process.fenced = true;
-            }
-            let may_run =
-                || confirmed.as_ref().is_some_and(|state| state.may_run(id, ProcessKey::vm(*vm, *epoch)));
-            if process.fenced && !may_run() {
-                continue;
-            }
-            process.fenced = false;
-            if process.fence_ms != u64::MAX {
-                process.fence_ms = deadline_ms + lag_ms;
-            }
-        }
-    }
-
     fn tick(&mut self) {
         self.elect();
         for host in 0..self.hosts.len() {
+            self.renew_guests(host);
+            self.fill_memory(host);
             if !self.hosts[host].works(self.now_ms) {
+                continue;
+            }
+            if self.hosts[host].awaits_former_machine {
+                self.follow(host);
+                let is_over =
+                    self.read(host).is_some_and(|state| state.is_former_machine_fenced(self.hosts[host].id));
+                self.hosts[host].awaits_former_machine = !is_over;
                 continue;
             }
             let commands = self.hosts[host].lease.handle(self.now_ms * 1_000_000, HostLeaseEvent::Tick);
@@ -445,6 +439,8 @@ impl World {
             self.follow(host);
             self.pass(host);
             self.back_up(host);
+            self.pass_routers(host);
+            self.watch_storage_link(host);
         }
         self.write_disks();
         self.ask();
@@ -469,9 +465,7 @@ impl World {
     fn follow(&mut self, host: usize) {
         let now_ms = self.now_ms;
         if self.hosts[host].is_connected(now_ms) && self.has_quorum() && self.rng.percent(70) {
-            let host = &mut self.hosts[host];
-            host.dirty |= host.state.revision != self.committed.revision;
-            host.state = self.committed.clone();
+            self.hosts[host].adopt(now_ms, &self.committed);
         }
         let me = self.hosts[host].id;
         let boot = Incarnation(format!("{me}/{}", self.hosts[host].boot));
@@ -503,7 +497,18 @@ impl World {
         self.hosts[host].dirty = false;
         self.hosts[host].last_pass_ms = self.now_ms;
         let observed = self.hosts[host].observe();
-        let actions = reconcile(&self.hosts[host].state, id, self.now_ms, &observed);
+        let mut actions = reconcile(&self.hosts[host].state, id, self.now_ms, &observed);
+        let processes = self.hosts[host].processes.iter();
+        let hung = processes
+            .filter(|(_, it)| it.hang.as_ref().is_some_and(|hang| self.now_ms - hang.start >= HUNG_AFTER_MS));
+        let hung = Vec::from_iter(hung.map(|(&(vm, epoch), _)| StuckProcess {
+            vm,
+            epoch,
+            fault: ProcessFault::Hangs,
+        }));
+        actions.extend(
+            self.hosts[host].state.stuck_processes_report(id, &hung).map(|it| HostAction::Report(it.into())),
+        );
         for action in actions.into_iter().filter(|action| !is_about_volume(action)) {
             let slot = format!("{action:?}");
             if self.hosts[host].busy.insert(slot.clone()) {
@@ -539,7 +544,8 @@ impl World {
             }
         }
         let leader = &mut self.hosts[next];
-        (leader.leads, leader.proof_ms, leader.state) = (true, now_ms, committed);
+        (leader.leads, leader.proof_ms) = (true, now_ms);
+        leader.adopt(now_ms, &committed);
         leader.table.handle(now_ms, LeaseEvent::BecameLeader);
     }
 
@@ -554,15 +560,8 @@ impl World {
                 self.hosts[host].table.handle(self.now_ms, LeaseEvent::LostLeadership);
             }
         }
-        let state = self.committed.clone();
-        self.hosts[leader].state = state.clone();
-        let members = state.members().map(|host| (host.id, host.state)).collect();
-        let tick = LeaseEvent::Tick { members, recovery_on_hold: state.settings.ha_braked };
-        for command in self.hosts[leader].table.handle(self.now_ms, tick) {
-            if let LeaseCommand::Propose(command) = command {
-                self.commit(command);
-            }
-        }
+        self.hosts[leader].adopt(self.now_ms, &self.committed);
+        self.tick_table(leader);
         // Run the planner as the daemon does: after every state change, and periodically for time-based work.
         let changed = self.planned != self.committed.revision;
         if changed || self.now_ms.is_multiple_of(PASS_MS) {
@@ -581,6 +580,7 @@ impl World {
         while self.violation.is_none() && self.convergence_problem().is_some() && self.now_ms < end_ms {
             self.run_until(self.now_ms + 500, |_| {});
             self.reboot_cut_off();
+            self.follow_remedy();
         }
         if let Some(unrest) = self.convergence_problem() {
             self.violate(format!("not at rest {REST_MS} ms after the last fault: {unrest}"));

@@ -50,6 +50,8 @@ pub(super) struct Vm {
     pub(super) container: Option<Arc<Container>>,
     /// The lines for a container's `/etc/hosts`, once the daemon has sent them.
     pub(super) hosts: tokio::sync::watch::Sender<Option<String>>,
+    /// The addresses in the last network policy.
+    pub(super) peers: Mutex<super::spec::nics::Peers>,
 }
 
 impl Vm {
@@ -79,6 +81,7 @@ impl Vm {
             agent: None,
             container: None,
             hosts: Default::default(),
+            peers: Mutex::default(),
         })
     }
 

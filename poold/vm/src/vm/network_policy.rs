@@ -3,13 +3,23 @@
 use super::{machine::Vm, spec::nics};
 use crate::request::Refusal;
 use proto::v1;
-use std::collections::HashMap;
+use std::{collections::HashMap, sync::PoisonError};
 
 impl Vm {
     pub(super) fn set_network_policy(&self, request: v1::NetworkPolicy) -> Result<(), Refusal> {
-        for nic in &self.spec.nics {
-            if let Some(policy) = request.nics.get(&nic.mac.to_string()) {
-                nic.filter.set_policy(nics::policy(policy)?);
+        let mut known = self.peers.lock().unwrap_or_else(PoisonError::into_inner);
+        // A NIC that is not plugged yet is read too, because the next request may refer to its addresses.
+        let policies =
+            request.nics.iter().map(|(mac, message)| Ok((mac, message, nics::policy(message, &known)?)));
+        let policies = policies.collect::<Result<Vec<_>, Refusal>>()?;
+        let mut older = std::mem::take(&mut *known);
+        for (mac, message, policy) in policies {
+            for (sent, group) in message.firewall.iter().zip(&policy.firewall) {
+                let prefixes = older.remove(&sent.digest).unwrap_or_else(|| group.prefixes.clone());
+                known.insert(sent.digest.clone(), prefixes);
+            }
+            if let Some(nic) = self.spec.nics.iter().find(|nic| nic.mac.to_string() == *mac) {
+                nic.filter.set_policy(policy);
             }
         }
         self.hosts.send_if_modified(|hosts| hosts.replace(request.hosts) != *hosts);

@@ -3,6 +3,7 @@
 
 mod links;
 pub mod maintenance;
+mod stuck;
 pub mod support;
 mod unmanaged;
 mod zones;

@@ -82,6 +82,8 @@ fn hosts_report_blocked_ports_small_links_taken_addresses_and_missing_programs()
     (0..3).try_for_each(|host| {
         sh(&pool.namespaces(host)?.0, "ip route replace 10.99.0.0/24 dev eth0 advmss 1300").map(drop)
     })?;
+    // The probes of the first network stand for the second.
+    create_network(&pool, "first", "--exit none --router-host h2")?;
     create_network(&pool, "back", "--exit lan,ip=10.7.0.250 --router-host h1")?;
     for text in ["also has its address 10.7.0.250", "allow UDP port 744", "raise the MTU"] {
         wait_output(&pool, "net show back", text, true)?;

@@ -50,10 +50,15 @@ fn a_filtered_stream_survives_a_migration_a_drain_of_its_router_and_a_suspend() 
         "{explained}"
     );
     assert_eq!(pool.run("firewall explain 10.7.0.253 web tcp/7")?["allowed"], false);
-    pool.run("firewall set echo --in none")?;
+    pool.run("firewall set echo --in tcp/7,from=10.7.0.254")?;
     wait_for(PATIENCE, "the flow ends", || {
         Ok(!echoes()? && pool.run("vm show web")?.to_string().contains("in udp 10.7.0.254"))
     })?;
+    // The process has kept the addresses of the rule that stays, which were not sent again.
+    EchoStream::open(&switch, (OUTSIDE, 443).into())?.continues()?;
+    for host in pool.hosts() {
+        assert!(!std::fs::read_to_string(host.log_path())?.contains("policy is not in force"));
+    }
     pool.run("vm label web app=other")?;
     wait_for(PATIENCE, "the NIC is open again", echoes)?;
     pool.run("net forward remove back udp/7")?;

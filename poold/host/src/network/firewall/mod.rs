@@ -32,6 +32,10 @@ use std::{
 /// notifications.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(30);
 
+/// Interval at which the table is loaded although nothing shows a change, which takes a second with hundreds of networks. It
+/// repairs an edit whose notification was discarded along with those of the pool's own.
+const RELOAD_INTERVAL: Duration = Duration::from_secs(600);
+
 /// All inputs that the firewall rules depend on.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct FirewallInputs {
@@ -91,12 +95,23 @@ pub struct Firewall {
     changes: Changes,
     flows: UdpFlows,
     last: Option<(FirewallInputs, Instant, Findings)>,
+    /// The last listing and its time, unless a change was notified since.
+    listed: Option<(Ruleset, Instant)>,
+    /// The script that made the table of that listing.
+    loaded: Option<String>,
 }
 
 impl Firewall {
     /// Creates the firewall handle without changing any rules.
     pub fn new(routing: Routing, data_dir: &Path) -> Self {
-        Self { routing, changes: Changes::of_ruleset(), flows: UdpFlows::load(data_dir), last: None }
+        Self {
+            routing,
+            changes: Changes::of_ruleset(),
+            flows: UdpFlows::load(data_dir),
+            last: None,
+            listed: None,
+            loaded: None,
+        }
     }
 
     /// Installs the firewall rules, unless they are known to be in place.
@@ -109,7 +124,14 @@ impl Firewall {
         {
             return findings.clone();
         }
-        let mut ruleset = list();
+        let known = self.listed.take().filter(|(_, at)| !has_changed && at.elapsed() < RELOAD_INTERVAL);
+        let (mut ruleset, listed_at) = known.map_or_else(
+            || {
+                self.loaded = None;
+                (list(), Instant::now())
+            },
+            |(ruleset, at)| (Some(ruleset), at),
+        );
         let table = self.set_table(&needs, ruleset.as_ref());
         let (opened, has_edited) = open_shared_chains(&needs, ruleset.as_ref());
         let mut is_settled = table.is_ok();
@@ -125,12 +147,12 @@ impl Firewall {
         if let Err(problem) = table {
             findings.problems = needs.nat.networks.keys().map(|id| (*id, problem.clone())).collect();
         }
-        let ruleset = ruleset.unwrap_or_default();
         for (id, bridge) in &needs.bridges {
-            let mut chains = bridge.dropping(&ruleset, &needs.uplink).into_iter();
+            let mut chains = ruleset.iter().flat_map(|ruleset| bridge.dropping(ruleset, &needs.uplink));
             let chain = chains.find(|chain| !opened.contains(chain));
             findings.drops.extend(chain.map(|chain| (*id, bridge.finding(&chain))));
         }
+        self.listed = ruleset.filter(|_| is_settled).map(|ruleset| (ruleset, listed_at));
         self.last = is_settled.then(|| (needs, Instant::now(), findings.clone()));
         findings
     }
@@ -148,18 +170,17 @@ impl Firewall {
             return Ok(false);
         }
         self.flows.set(needs.nat.forwards.iter().map(|&(_, ip, forward)| (ip, forward)));
-        let loaded = programs::run(
-            "nft",
-            &["-f", "-"],
-            &needs.nat.script(&needs.table, &needs.own_dns, limit, &self.flows),
-        );
+        let script = needs.nat.script(&needs.table, &needs.own_dns, limit, &self.flows);
+        let is_new = self.loaded.take().is_none_or(|loaded| loaded != script);
+        let loaded = if is_new { programs::nft(&script) } else { Ok(()) };
         if loaded.is_err() && !routing::is_on() {
             // Loading the table failed and IP forwarding is off, so drop the record that the pool controls forwarding.
             // Another program may enable it before the next attempt.
             self.routing.forget();
         }
         match loaded {
-            Ok(_) => {
+            Ok(()) => {
+                self.loaded = Some(script);
                 let is_guest = |ip| needs.nat.networks.values().any(|it| it.subnet.contains(ip));
                 self.flows.delete_stale(is_guest, &needs.nat.hosts);
             }
@@ -178,7 +199,7 @@ impl Firewall {
             }
             self.routing.switch_on().map_err(switch_failed)?;
         }
-        Ok(true)
+        Ok(is_new)
     }
 }
 

@@ -89,7 +89,8 @@ impl Host {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build().unwrap();
         let (links, problems) = runtime.block_on(async {
             let kernel = Kernel::connect().unwrap();
-            let (links, planned) = kernel.converge(&ours(), &self.wanted).await.unwrap();
+            let listed = kernel.links().await.unwrap().into();
+            let (links, planned) = kernel.converge(&ours(), &self.wanted, listed).await.unwrap();
             assert_eq!(plan::plan(&ours(), &self.wanted, &links).steps, []);
             (links, planned.problems)
         });

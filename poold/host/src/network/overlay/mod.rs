@@ -15,7 +15,7 @@ use super::link::{Link, LinkOwner, own_bridge};
 use super::namespace::{Namespace, link_index, set_sysctls};
 use super::programs::{batch, nft, require, run};
 use super::{changes::Changes, link_name::interface_name, nat::set, ruleset::TABLE_PREFIX};
-use desired::Segment;
+use desired::{Peer, Segment};
 use pool_state::state::private_network::VXLAN_PORT;
 use probes::Prober;
 use proto::NetworkId;
@@ -63,10 +63,9 @@ fn port_name(id: NetworkId) -> String {
 impl Overlay {
     /// Brings the tunnels in line with `wanted`, and probes them. The bridges must exist. It blocks.
     pub fn apply(&mut self, ours: &LinkOwner, wanted: &DesiredOverlay, links: &[Link]) -> OverlayFindings {
-        let (pass, mut findings) = (
-            Pass { ours, wanted, links, namespace: Namespace::new(ours, "overlay") },
-            OverlayFindings::default(),
-        );
+        let by_name = links.iter().map(|link| (link.name.as_str(), link)).collect();
+        let pass = Pass { ours, wanted, links, by_name, namespace: Namespace::new(ours, "overlay") };
+        let mut findings = OverlayFindings::default();
         let is_flushed = self.ruleset_changes.any()
             && pass.has_plain()
             && run("nft", &["list", "table", "inet", &pass.table()], "").is_err();
@@ -88,22 +87,26 @@ impl Overlay {
                     .and_then(|()| pass.connect(*id, segment).map_err(|error| error.to_string()));
                 findings.missing.extend(result.err().map(|problem| (*id, problem)));
             }
+            let connected = wanted.segments.iter().filter(|(id, _)| !findings.missing.contains_key(id));
+            let connected: BTreeMap<_, _> = connected.map(|(id, segment)| (*id, segment)).collect();
+            if let Err(error) = pass.set_peers(&connected) {
+                findings.missing.extend(connected.into_keys().map(|id| (id, error.to_string())));
+            }
             self.applied = findings.missing.is_empty().then(|| (wanted.clone(), Instant::now()));
         }
-        self.probers.retain(|id, _| wanted.segments.contains_key(id));
-        for (id, segment) in wanted.segments.iter().filter(|(id, _)| !findings.missing.contains_key(id)) {
+        self.probers.retain(|id, _| wanted.probing.contains_key(id));
+        let mut problems = BTreeMap::new();
+        for (id, peers) in wanted.probing.iter().filter(|(id, _)| !findings.missing.contains_key(id)) {
             let port = port_name(*id);
-            let probed = self.probers.entry(*id).or_default().poll(
-                &port,
-                (ours.host, ours.bridge_address(&port)),
-                segment,
-            );
-            findings.degraded.extend(
-                probed
-                    .unwrap_or_else(|error| Some(format!("it can't be probed: {error}")))
-                    .map(|text| (*id, text)),
-            );
+            let sender = (ours.host, ours.bridge_address(&port));
+            let probed =
+                self.probers.entry(*id).or_default().poll(&port, sender, &wanted.segments[id], peers);
+            let problem = probed.unwrap_or_else(|error| Some(format!("it can't be probed: {error}")));
+            problems.extend(problem.map(|text| (*id, text)));
         }
+        let degraded =
+            wanted.segments.iter().filter_map(|(id, it)| Some((*id, problems.get(&it.probed_by)?.clone())));
+        findings.degraded = degraded.collect();
         findings
     }
 }
@@ -112,6 +115,7 @@ struct Pass<'a> {
     ours: &'a LinkOwner,
     wanted: &'a DesiredOverlay,
     links: &'a [Link],
+    by_name: BTreeMap<&'a str, &'a Link>,
     namespace: Namespace,
 }
 
@@ -140,18 +144,13 @@ impl Pass<'_> {
     }
 
     fn bridge(&self, id: NetworkId) -> Option<&Link> {
-        let name = own_bridge(id.0);
-        self.links.iter().find(|link| link.name == name && link.is_of_pool(self.ours))
+        self.by_name.get(own_bridge(id.0).as_str()).copied().filter(|link| link.is_of_pool(self.ours))
     }
 
     fn has_port(&self, id: NetworkId, segment: &Segment) -> bool {
         let (name, bridge) = (port_name(id), self.bridge(id).map(|it| it.index));
-        self.ports().any(|it| {
-            it.name == name
-                && it.alias == self.alias(segment)
-                && it.is_up
-                && it.mtu == segment.mtu
-                && it.master == bridge
+        self.by_name.get(name.as_str()).is_some_and(|it| {
+            it.alias == self.alias(segment) && it.is_up && it.mtu == segment.mtu && it.master == bridge
         })
     }
 
@@ -216,37 +215,41 @@ impl Pass<'_> {
             set_sysctls(&[(&format!("ipv6/conf/{port}/disable_ipv6"), 1)])?;
             batch("ip", &format!("link set {port} alias \"{}\" master {bridge} up\n", self.alias(segment)))?;
         }
-        let peers =
-            self.wanted.peers.iter().filter_map(|peer| {
-                if *plain { Some(peer.address) } else { Some(peer.tunnel?.address.into()) }
-            });
-        set_peers(&port, &peers.collect())
+        Ok(())
     }
-}
 
-/// Sets the hosts that get broadcasts, and forgets the guests that were learned behind a former one.
-fn set_peers(port: &str, peers: &BTreeSet<IpAddr>) -> io::Result<()> {
-    #[derive(serde::Deserialize)]
-    struct Entry {
-        mac: String,
-        dst: Option<IpAddr>,
+    /// Sets the hosts that get broadcasts, and forgets the guests that were learned behind a former one. All networks share
+    /// one listing and one batch, since each takes a process.
+    fn set_peers(&self, segments: &BTreeMap<NetworkId, &Segment>) -> io::Result<()> {
+        #[derive(serde::Deserialize)]
+        struct Entry {
+            ifname: String,
+            mac: String,
+            dst: Option<IpAddr>,
+        }
+        if segments.is_empty() {
+            return Ok(());
+        }
+        let mut by_port = BTreeMap::<String, Vec<(String, IpAddr)>>::new();
+        for entry in serde_json::from_str::<Vec<Entry>>(&run("bridge", &["-json", "fdb", "show"], "")?)? {
+            by_port.entry(entry.ifname).or_default().extend(entry.dst.map(|ip| (entry.mac, ip)));
+        }
+        let (mut additions, mut deletions) = (String::new(), String::new());
+        for (id, segment) in segments {
+            let address = |peer: &Peer| {
+                if segment.plain { Some(peer.address) } else { Some(peer.tunnel?.address.into()) }
+            };
+            let peers: BTreeSet<IpAddr> = self.wanted.peers.iter().filter_map(address).collect();
+            let port = port_name(*id);
+            let entries = by_port.remove(&port).unwrap_or_default();
+            let present: BTreeSet<IpAddr> =
+                entries.iter().filter(|(mac, _)| mac == FLOOD).map(|(_, ip)| *ip).collect();
+            additions.extend(
+                peers.difference(&present).map(|ip| format!("fdb append {FLOOD} dev {port} dst {ip}\n")),
+            );
+            let stale = entries.iter().filter(|(_, ip)| present.contains(ip) && !peers.contains(ip));
+            deletions.extend(stale.map(|(mac, ip)| format!("fdb delete {mac} dev {port} dst {ip} self\n")));
+        }
+        batch("bridge", &(additions + &deletions))
     }
-    let entries: Vec<Entry> =
-        serde_json::from_str(&run("bridge", &["-json", "fdb", "show", "dev", port], "")?)?;
-    let present: BTreeSet<IpAddr> =
-        entries.iter().filter(|it| it.mac == FLOOD).filter_map(|it| it.dst).collect();
-    batch(
-        "bridge",
-        &peers
-            .difference(&present)
-            .map(|ip| format!("fdb append {FLOOD} dev {port} dst {ip}\n"))
-            .collect::<String>(),
-    )?;
-    let stale = entries
-        .iter()
-        .filter_map(|it| Some((&it.mac, it.dst.filter(|ip| present.contains(ip) && !peers.contains(ip))?)));
-    batch(
-        "bridge",
-        &stale.map(|(mac, ip)| format!("fdb delete {mac} dev {port} dst {ip} self\n")).collect::<String>(),
-    )
 }

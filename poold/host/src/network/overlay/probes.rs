@@ -33,14 +33,14 @@ impl Prober {
         link: &str,
         (me, mac): (HostId, MacAddress),
         segment: &Segment,
+        peers: &BTreeMap<HostId, String>,
     ) -> io::Result<Option<String>> {
         let (index, now) = (link_index(link)?, Instant::now());
         let (_, socket) = match &mut self.socket {
             Some(open) if open.0 == index => open,
             other => other.insert((index, arp::open(index, ETHER_TYPE)?.into())),
         };
-        self.heard =
-            segment.probing.keys().map(|id| (*id, self.heard.get(id).copied().unwrap_or([now; 2]))).collect();
+        self.heard = peers.keys().map(|id| (*id, self.heard.get(id).copied().unwrap_or([now; 2]))).collect();
         let mut frame = [0; SMALL_BYTES + 1];
         for _ in 0..READS_MAX {
             let Ok(length) = socket.read(&mut frame) else { break };
@@ -60,7 +60,7 @@ impl Prober {
             }
         }
         let port = if segment.plain { VXLAN_PORT } else { WIREGUARD_PORT };
-        Ok(segment.probing.values().zip(self.heard.values()).find_map(|(host, times)| match times.map(|at| now - at > SILENCE_MAX) {
+        Ok(peers.values().zip(self.heard.values()).find_map(|(host, times)| match times.map(|at| now - at > SILENCE_MAX) {
             [true, true] => Some(format!("no packets arrive from host {host}; allow UDP port {port} between the hosts")),
             [false, true] => Some(format!("packets of {} bytes don't arrive from host {host}; raise the MTU between the hosts, or lower the network's --mtu", segment.mtu)),
             [_, false] => None,

@@ -254,13 +254,16 @@ impl LinkPlan {
 /// The network interfaces that exist on this host, with lookup by name and by owner.
 struct ExistingLinks<'a> {
     links: &'a [Link],
+    by_name: BTreeMap<&'a str, &'a Link>,
+    /// The links that are not the pool's.
+    own: Vec<&'a Link>,
     ours: &'a LinkOwner,
     alias: String,
 }
 
 impl<'a> ExistingLinks<'a> {
     fn named(&self, name: &str) -> Option<&'a Link> {
-        self.links.iter().find(|link| link.name == name)
+        self.by_name.get(name).copied()
     }
 
     /// Returns whether a network interface belongs to the pool: it has the pool's alias, or was just created and has no
@@ -272,7 +275,9 @@ impl<'a> ExistingLinks<'a> {
 
 /// Plans the steps that bring the existing links to the desired configuration.
 pub fn plan(ours: &LinkOwner, wanted: &DesiredNetworks, links: &[Link]) -> LinkPlan {
-    let seen = ExistingLinks { links, ours, alias: ours.alias() };
+    let by_name = links.iter().map(|link| (link.name.as_str(), link)).collect();
+    let own = links.iter().filter(|link| !link.is_of_pool(ours)).collect();
+    let seen = ExistingLinks { links, by_name, own, ours, alias: ours.alias() };
     let mut planned = LinkPlan::default();
     let mut kept = BTreeSet::new();
     for (&network, bridge) in &wanted.bridges {
@@ -392,7 +397,7 @@ fn check_subnet_is_free(
     wanted: &DesiredNetworks,
     subnet: Ipv4Subnet,
 ) -> Result<(), Problem> {
-    let links = || seen.links.iter().filter(|link| !link.is_of_pool(seen.ours));
+    let links = || seen.own.iter();
     let own = links().flat_map(|link| {
         link.addresses.iter().map(|(ip, _)| (*ip, format!("it is the address of {}", link.name)))
     });

@@ -13,7 +13,7 @@ fn argument(folder: &Path) -> String {
     format!("--conf-file={}/dnsmasq.conf", folder.display())
 }
 
-fn process(folder: &Path) -> Option<Pid> {
+pub fn process(folder: &Path) -> Option<Pid> {
     let pid = fs::read_to_string(folder.join("pid")).ok()?.trim().parse().ok()?;
     fs::read_to_string(format!("/proc/{pid}/cmdline"))
         .ok()?

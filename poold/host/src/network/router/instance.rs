@@ -1,13 +1,13 @@
-//! The namespace, interfaces and programs of one router. All calls block.
+//! The namespace, interfaces and programs of one router. Calls block, except for those about its gate and `is_intact`.
 
 use super::config::{EXIT, INSIDE, Interface, RouterConfig, Topology};
-use super::dns;
-use super::gate::{self, Gate};
+use super::{dns, gate};
 use crate::network::link::{Link, LinkOwner, ROUTER_MARK};
 use crate::network::namespace::{Namespace, link_index, set_sysctls};
 use crate::network::programs::{batch, nft};
-use crate::network::{arp, link_name::interface_name, udp_flows::UdpFlows};
+use crate::network::{arp, link_name::interface_name, netfilter, udp_flows::UdpFlows};
 use guest_net::frame::{TYPE_ARP, announcements};
+use pool_state::lease::Gate;
 use proto::{MacAddress, NetworkId};
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -28,6 +28,7 @@ pub struct Instance {
     flows: UdpFlows,
     /// `None` while it is as an earlier daemon left it.
     pub gate: Option<Gate>,
+    gate_socket: Option<File>,
 }
 
 /// Returns the routers that an earlier daemon left.
@@ -49,6 +50,7 @@ impl Instance {
             flows: UdpFlows::load(&folder),
             folder,
             gate: None,
+            gate_socket: None,
         }
     }
 
@@ -57,21 +59,31 @@ impl Instance {
         interface_name(&format!("pr{interface:.2}"), &self.id.0.to_string())
     }
 
+    fn has_ports(&self, topology: &Topology, links: &[Link]) -> bool {
+        let named = |name: &str| links.iter().find(|link| link.name == name);
+        topology.interfaces().all(|interface| {
+            let ends = named(&self.port(interface.name)).zip(named(&interface.bridge));
+            ends.is_some_and(|(port, bridge)| port.is_up && port.master == Some(bridge.index))
+        })
+    }
+
+    /// Returns whether the namespace, ports and DNS server of the last [`Self::apply`] still exist.
+    pub fn is_intact(&self, topology: &Topology, links: &[Link]) -> bool {
+        self.namespace.exists() && self.has_ports(topology, links) && dns::process(&self.folder).is_some()
+    }
+
     /// Creates, adopts or updates the router. A new one has its gate closed.
     pub fn apply(&mut self, config: &RouterConfig, links: &[Link]) -> io::Result<()> {
         let (topology, stamp) = (&config.topology, self.folder.join("topology"));
-        let (description, named) =
-            (format!("{topology:?}"), |name: &str| links.iter().find(|link| link.name == name));
-        let mut is_intact =
-            fs::read_to_string(&stamp).is_ok_and(|it| it == description) && self.namespace.has_link(INSIDE);
-        let mut mtus = Vec::new();
-        for Interface { name, bridge, .. } in topology.interfaces() {
-            let bridge =
-                named(bridge).ok_or_else(|| io::Error::other(format!("there is no bridge {bridge}")))?;
-            is_intact &=
-                named(&self.port(name)).is_some_and(|port| port.is_up && port.master == Some(bridge.index));
-            mtus.push(bridge.mtu);
-        }
+        let description = format!("{topology:?}");
+        let mtus = topology.interfaces().map(|Interface { bridge, .. }| {
+            let found = links.iter().find(|link| link.name == *bridge);
+            found.map(|link| link.mtu).ok_or_else(|| io::Error::other(format!("there is no bridge {bridge}")))
+        });
+        let mtus = mtus.collect::<io::Result<Vec<u32>>>()?;
+        let is_intact = fs::read_to_string(&stamp).is_ok_and(|it| it == description)
+            && self.namespace.has_link(INSIDE)
+            && self.has_ports(topology, links);
         if !is_intact {
             self.destroy()?;
             self.create(topology, &mtus)?;
@@ -138,16 +150,17 @@ impl Instance {
 
     pub fn set_gate(&mut self, gate: Gate) -> io::Result<()> {
         if self.gate != Some(gate) {
-            self.namespace.enter(|| nft(&gate.script()))?;
-            self.gate = Some(gate);
+            let socket = self.gate_socket.take().map_or_else(|| self.namespace.enter(netfilter::open), Ok)?;
+            gate::set(&socket, gate)?;
+            (self.gate, self.gate_socket) = (Some(gate), Some(socket));
         }
         Ok(())
     }
 
-    /// Returns whether the router passes no frame after the host's lease. One that could not be set up has no ports.
-    pub fn is_fenced(&self) -> bool {
-        matches!(self.gate, Some(Gate::Closed | Gate::Until(_)))
-            || [INSIDE, EXIT].iter().all(|interface| link_index(&self.port(interface)).is_err())
+    pub fn follows_lease(&self) -> bool {
+        Gate::follows_lease(self.gate, || {
+            [INSIDE, EXIT].iter().any(|name| link_index(&self.port(name)).is_ok())
+        })
     }
 
     /// Tells the bridges and switches where the router is.
@@ -183,7 +196,7 @@ impl Instance {
                 .map(|it| format!("link delete {it}\n"))
                 .collect::<String>(),
         )?;
-        (self.ruleset, self.gate) = (None, Some(Gate::Closed));
+        (self.ruleset, self.gate, self.gate_socket) = (None, Some(Gate::Closed), None);
         dns::stop(&self.folder);
         self.namespace.delete()?;
         if self.folder.exists() { fs::remove_dir_all(&self.folder) } else { Ok(()) }

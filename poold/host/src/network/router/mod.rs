@@ -1,29 +1,23 @@
-//! Runs the routers of private networks that the pool has placed on this host.
-//!
-//! Two routers of a network never pass frames at once:
-//! - A router's [`gate`] is open only within its host's lease, and a router is recovered only after that lease.
-//! - After any gap in the lease, the gate reopens only when a linearizable read has confirmed the placement.
-//! - In a move, the target prepares its router with a closed gate, and gets it after the source has closed its own.
+//! Runs the routers of private networks that the pool has placed on this host. [`RouterGate`] decides when they pass frames.
 
 mod config;
 mod dns;
 mod gate;
 mod instance;
-mod links;
 
 use super::Networks;
 use crate::lease::LeaseClient;
 use config::RouterConfig;
-use gate::Gate;
 use instance::Instance;
-use links::Links;
-use pool_state::state::{PrivateNetwork, Router, Unfenced};
+use pool_state::lease::{Gate, RouterCommand, RouterEvent, RouterGate};
+use pool_state::state::PrivateNetwork;
 use pool_state::{PoolState, command::PrivateCommand};
-use poold_core::{clock::boottime_ns, context::NodeContext};
+use poold_core::{clock::boottime_ns, context::NodeContext, sync::lock};
 use proto::{MacAddress, NetworkId};
-use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::{Arc, Mutex};
 use std::{io, time::Duration};
+use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, sleep, timeout};
 
 /// The gate is extended this many times within a lease.
@@ -33,37 +27,53 @@ const ANNOUNCE_INTERVAL: Duration = Duration::from_millis(200);
 const PASS_INTERVAL_MAX: Duration = Duration::from_secs(2);
 /// The shortest pause, which bounds the work while the state changes constantly.
 const PASS_INTERVAL_MIN: Duration = Duration::from_millis(20);
+/// The names of thousands of VMs take milliseconds to list, so the pause is also at least this multiple of that time.
+const PAUSE_FACTOR: u32 = 50;
+/// Interval at which the settings are applied although nothing shows a change.
+const RECHECK_INTERVAL: Duration = Duration::from_secs(60);
 const ANNOUNCE_TIME: Duration = Duration::from_secs(1);
 const PROBE_INTERVAL: Duration = Duration::from_secs(15);
+/// Number of routers that are set up at once. Each takes threads and processes, and a host may get hundreds together.
+const SETUPS_MAX: usize = 8;
 
-/// Keeps a task for each router that is, or should be, on this host.
+/// Keeps a task for each router that is, or should be, on this host, and tells it of the changes that concern it.
 pub async fn run(networks: &Networks, lease: &LeaseClient) {
-    let (context, mut tasks) = (networks.context(), BTreeMap::new());
-    let (mut states, ours) = (context.consensus.watch(), networks.ours(&context.consensus.local()));
-    let (mut left, links) = (instance::existing(&ours), Arc::new(Links::default()));
+    let context = networks.context();
+    let mut states = context.consensus.watch();
+    let mut older = states.borrow().clone();
+    let ours = networks.ours(&older);
+    let mut left = instance::existing(&ours);
+    let setups = Arc::new(Semaphore::new(SETUPS_MAX));
+    let mut tasks = BTreeMap::<NetworkId, watch::Sender<()>>::new();
     loop {
         let state = states.borrow_and_update().clone();
+        tasks.retain(|_, task| !task.is_closed());
+        if !tasks.is_empty() {
+            let changed = state.routers_changed_since(&older);
+            changed.iter().filter_map(|id| tasks.get(id)).for_each(|task| task.send_replace(()));
+        }
         let here = state
             .private_networks
             .iter()
             .filter(|(_, it)| [it.router.host, it.router.next].contains(&Some(context.host)));
-        tasks.retain(|_, task: &mut tokio::task::JoinHandle<_>| !task.is_finished());
         for id in here.map(|(id, _)| *id).chain(left.drain(..)) {
             tasks.entry(id).or_insert_with(|| {
-                let instance = Arc::new(Mutex::new(Instance::new(&ours, id)));
+                let (sender, changes) = watch::channel(());
                 let task = RouterTask {
                     id,
                     networks: networks.clone(),
                     context: context.clone(),
                     lease: lease.clone(),
-                    links: links.clone(),
-                    applied: Instant::now(),
-                    instance,
+                    setups: setups.clone(),
+                    gate: RouterGate::new(id, context.host),
+                    instance: Arc::new(Mutex::new(Instance::new(&ours, id))),
                     progress: Progress::default(),
                 };
-                tokio::spawn(context.shutdown.clone().run_until_cancelled_owned(task.run()))
+                tokio::spawn(context.shutdown.clone().run_until_cancelled_owned(task.run(changes)));
+                sender
             });
         }
+        older = state;
         if let Ok(Err(_)) =
             timeout(if tasks.is_empty() { Duration::MAX } else { PASS_INTERVAL_MAX }, states.changed()).await
         {
@@ -75,9 +85,10 @@ pub async fn run(networks: &Networks, lease: &LeaseClient) {
 #[derive(Default)]
 struct Progress {
     configured: Option<(RouterConfig, Instant)>,
-    /// The confirmed epoch, and the end of the unbroken series of leases since its confirmation.
-    confirmed: Option<(u64, u64)>,
-    renewed: Option<Instant>,
+    /// Whether `configured` is known to match the state.
+    is_current: bool,
+    /// The time that the settings took to compute in the last pass.
+    effort: Duration,
     opened: Option<Instant>,
     /// The last ARP probe, with the machine that answered.
     probed: Option<(Instant, Option<MacAddress>)>,
@@ -88,9 +99,8 @@ struct RouterTask {
     networks: Networks,
     context: NodeContext,
     lease: LeaseClient,
-    links: Arc<Links>,
-    /// The end of the last pass, which may have changed the router's links.
-    applied: Instant,
+    setups: Arc<Semaphore>,
+    gate: RouterGate,
     instance: Arc<Mutex<Instance>>,
     progress: Progress,
 }
@@ -100,34 +110,54 @@ fn renewal_interval(state: &PoolState) -> Duration {
 }
 
 impl RouterTask {
-    async fn run(mut self) {
+    async fn run(mut self, mut changes: watch::Receiver<()>) {
         self.lease.await_sole_machine().await;
-        let (mut states, me) = (self.context.consensus.watch(), Some(self.context.host));
         loop {
-            let state = states.borrow_and_update().clone();
-            let result = match state.private_networks.get(&self.id) {
-                Some(private) if private.router.host == me && private.router.next.is_some() => {
-                    self.release(&private.router).await
+            let state = self.context.consensus.local();
+            let pass = RouterEvent::Pass { state: &state, lease_ns: self.lease.deadline_ns() };
+            let mut commands = VecDeque::from(self.gate.handle(boottime_ns(), pass));
+            let (mut wanted, mut gate_error, mut error) = (Gate::Closed, None, None);
+            while let Some(command) = commands.pop_front() {
+                match command {
+                    RouterCommand::Configure => error = self.configure(&state).await.err(),
+                    RouterCommand::ReadPlacement => {
+                        let read = self.context.consensus.read_linearizable().await.ok();
+                        commands.extend(self.gate.handle(boottime_ns(), RouterEvent::Read(read.as_deref())));
+                    }
+                    RouterCommand::SetGate(gate) => (wanted, gate_error) = (gate, self.set_gate(gate).err()),
+                    RouterCommand::Release { epoch } => error = self.release(epoch).await.err(),
+                    RouterCommand::Remove => match self.with_instance(Instance::destroy).await {
+                        Ok(()) => return self.lease.note_router(self.id, None),
+                        Err(failure) => error = Some(failure),
+                    },
                 }
-                Some(private) if private.router.host == me => {
-                    self.serve(&state, private).await;
-                    Ok(())
-                }
-                Some(private) if private.router.next == me => self.configure(&state).await,
-                _ => match self.with_instance(Instance::destroy).await {
-                    Ok(()) => return self.lease.note_router(self.id, None),
-                    failed => failed,
-                },
-            };
-            if let Err(error) = result {
-                tracing::warn!(network = %self.id, %error, "can't prepare or stop a router");
             }
-            if self.with_instance(|it| Ok(it.is_fenced())).await.is_ok_and(|is_fenced| is_fenced) {
+            if lock(&self.instance).follows_lease() {
                 self.lease.note_router(self.id, Some(state.revision));
             }
+            // A router that has just been created again has a closed gate, whatever was set before.
+            let is_recreated = error.is_none() && wanted.is_open(boottime_ns()) && !self.is_open();
+            match state.private_networks.get(&self.id).filter(|it| it.router.host == Some(self.context.host))
+            {
+                Some(_) if is_recreated && self.set_gate(wanted).is_ok() => continue,
+                Some(private) if private.router.next.is_none() => {
+                    self.serve(private, error.or(gate_error)).await
+                }
+                _ if let Some(error) = error => {
+                    tracing::warn!(network = %self.id, %error, "can't prepare or stop a router");
+                }
+                _ => {}
+            }
             let pause = if self.is_announcing() { ANNOUNCE_INTERVAL } else { renewal_interval(&state) };
-            let _ = tokio::join!(sleep(PASS_INTERVAL_MIN), timeout(pause, states.changed()));
+            drop(state);
+            let pause_min = (std::mem::take(&mut self.progress.effort) * PAUSE_FACTOR).max(PASS_INTERVAL_MIN);
+            let ((), changed) = tokio::join!(sleep(pause_min.min(pause)), timeout(pause, changes.changed()));
+            self.progress.is_current &= changed.is_err();
         }
+    }
+
+    fn is_open(&self) -> bool {
+        lock(&self.instance).gate.is_some_and(|gate| gate.is_open(boottime_ns()))
     }
 
     fn is_announcing(&self) -> bool {
@@ -138,11 +168,10 @@ impl RouterTask {
         &self,
         work: impl FnOnce(&mut Instance) -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {
+        // A router that passes frames must not wait for others, or it would miss the extension of its gate.
+        let _turn = if self.is_open() { None } else { Some(self.setups.acquire().await) };
         let instance = self.instance.clone();
-        tokio::task::spawn_blocking(move || {
-            work(&mut instance.lock().unwrap_or_else(PoisonError::into_inner))
-        })
-        .await?
+        tokio::task::spawn_blocking(move || work(&mut lock(&instance))).await?
     }
 
     /// Proposes a report without delaying the next renewal. It is repeated until the state shows it.
@@ -152,84 +181,66 @@ impl RouterTask {
                 .await;
     }
 
-    async fn release(&mut self, router: &Router) -> io::Result<()> {
+    fn set_gate(&mut self, gate: Gate) -> io::Result<()> {
+        let was_open = self.is_open();
+        lock(&self.instance).set_gate(gate)?;
+        if !was_open && self.is_open() {
+            self.progress.opened = Some(Instant::now());
+        }
+        Ok(())
+    }
+
+    async fn release(&mut self, epoch: u64) -> io::Result<()> {
         self.progress = Progress::default();
-        self.with_instance(|it| it.set_gate(Gate::Closed).or_else(|_| it.destroy())).await?;
-        self.report(PrivateCommand::RouterReleased { network: self.id, epoch: router.epoch }).await;
+        if self.set_gate(Gate::Closed).is_err() {
+            self.with_instance(Instance::destroy).await?;
+        }
+        self.report(PrivateCommand::RouterReleased { network: self.id, epoch }).await;
         Ok(())
     }
 
     async fn configure(&mut self, state: &PoolState) -> io::Result<()> {
-        let config = RouterConfig::of(state, self.id, self.context.host, self.networks.defaults().dns);
-        let config = config.ok_or_else(|| io::Error::other("the network's settings are incomplete"))?;
+        let links = self.networks.links().await.map_err(io::Error::other)?;
         let last = self.progress.configured.as_ref();
-        if last.is_some_and(|(last, at)| *last == config && at.elapsed() < PASS_INTERVAL_MAX) {
+        let intact = last.filter(|(last, at)| {
+            at.elapsed() < RECHECK_INTERVAL && lock(&self.instance).is_intact(&last.topology, &links)
+        });
+        if intact.is_some() && self.progress.is_current {
             return Ok(());
         }
-        // While its links stay as they are, any listing since the last pass shows whether they are intact.
-        let mut outdated = self.applied;
-        if last.is_none_or(|(last, _)| last.topology != config.topology) {
-            self.networks.converge(&[]).await.map_err(io::Error::other)?;
-            (self.progress.probed, outdated) = (None, Instant::now());
+        let begun = Instant::now();
+        let config = RouterConfig::of(state, self.id, self.context.host, self.networks.defaults().dns);
+        let config = config.ok_or_else(|| io::Error::other("the network's settings are incomplete"))?;
+        self.progress.effort = begun.elapsed();
+        if intact.is_none_or(|(last, _)| *last != config) {
+            if last.is_none_or(|(last, _)| last.topology != config.topology) {
+                self.networks.converge(&[]).await.map_err(io::Error::other)?;
+                self.progress.probed = None;
+            }
+            self.progress.is_current = false;
+            let links = self.networks.links().await.map_err(io::Error::other)?;
+            let applied = self.with_instance(move |it| it.apply(&config, &links).map(|()| config)).await?;
+            self.progress.configured = Some((applied, Instant::now()));
         }
-        let links = self.links.listed_after(outdated).await?;
-        let applied = self.with_instance(move |it| it.apply(&config, &links).map(|()| config)).await;
-        self.applied = Instant::now();
-        self.progress.configured = Some((applied?, self.applied));
+        self.progress.is_current = true;
         Ok(())
     }
 
-    async fn serve(&mut self, state: &PoolState, private: &PrivateNetwork) {
-        let (router, configured) = (&private.router, self.configure(state).await);
-        let problem = match configured.and(self.renew(state, router).await) {
-            Ok(Gate::Closed) => return,
-            Ok(_) => match self.claim_addresses(private).await {
+    /// Announces a router that passes frames, and reports that it works or why it does not.
+    async fn serve(&mut self, private: &PrivateNetwork, error: Option<io::Error>) {
+        let problem = match error {
+            None if !self.is_open() => return,
+            None => match self.claim_addresses(private).await {
                 Ok(false) => return,
                 claimed => claimed.err(),
             },
-            Err(error) => Some(error),
+            error => error,
         };
-        let problem = problem.map(|error| format!("{:.120}", error.to_string()));
+        let (router, problem) = (&private.router, problem.map(|error| format!("{:.120}", error.to_string())));
         if !router.is_reported || router.problem != problem {
             self.report(PrivateCommand::RouterStatus { network: self.id, epoch: router.epoch, problem })
                 .await;
         }
-    }
-
-    /// Extends the gate to the end of the lease. Returns `Closed` if the router may not run.
-    async fn renew(&mut self, state: &PoolState, router: &Router) -> io::Result<Gate> {
-        let is_unfenced = state.unfenced.get(&self.context.host) == Some(&Unfenced::Active);
-        // The lease is read first: the host can't be declared down between a later confirmation and its end.
-        let deadline_ns = if is_unfenced { u64::MAX } else { self.lease.deadline_ns() };
-        let is_unbroken = self
-            .progress
-            .confirmed
-            .is_some_and(|(epoch, until_ns)| epoch == router.epoch && boottime_ns() < until_ns);
-        if !is_unbroken {
-            let read =
-                self.context.consensus.read_linearizable().await.ok().filter(|_| boottime_ns() < deadline_ns);
-            let is_placed = |now: &PoolState| {
-                now.private_networks.get(&self.id).is_some_and(|it| it.router == *router)
-                    && now.unfenced.get(&self.context.host) == state.unfenced.get(&self.context.host)
-            };
-            if !read.is_some_and(|now| is_placed(&now)) {
-                return Ok(Gate::Closed);
-            }
-        }
-        self.progress.confirmed = Some((router.epoch, deadline_ns));
-        let gate = if is_unfenced { Gate::Open } else { Gate::Until(deadline_ns) };
-        let is_due =
-            is_unfenced || self.progress.renewed.is_none_or(|at| at.elapsed() >= renewal_interval(state) / 2);
-        let was_open = self
-            .with_instance(move |it| {
-                let is_leased = matches!(it.gate, Some(Gate::Until(end_ns)) if boottime_ns() < end_ns);
-                let was_open = is_leased || it.gate == Some(Gate::Open);
-                if is_due || !is_leased { it.set_gate(gate).map(|()| was_open) } else { Ok(true) }
-            })
-            .await;
-        self.progress.renewed = is_due.then(Instant::now).or(self.progress.renewed);
-        self.progress.opened = (!was_open?).then(Instant::now).or(self.progress.opened);
-        Ok(gate)
     }
 
     /// Announces the router and probes its exit's address. Returns whether it has all its addresses.

@@ -1,12 +1,12 @@
-//! Explains what a VM waits for while a host is silent or down, and what ends the wait.
+//! Explains what a VM waits for while a host is silent, down or stuck, and what ends the wait.
 
-use crate::state::{Desired, HaPolicy, Host, PoolState, Vm};
+use crate::state::{Desired, HaPolicy, Host, PoolState, ProcessFault, Vm};
 
 /// Returns the cause and remedy if a VM can't reach its wanted state because of a host that does not respond.
 pub(super) fn wait(state: &PoolState, vm: &Vm) -> Option<String> {
     let host = state.hosts.get(&vm.placement?)?;
     if let Some(target) = state.lost_target(vm) {
-        let (name, remedy) = (&target.name, confirmation(state, target));
+        let (name, remedy) = (&target.name, state.confirmation(target));
         return Some(format!(
             "its migration's target {name} is down, and may have taken the guest over: {remedy}"
         ));
@@ -24,15 +24,15 @@ pub(super) fn wait(state: &PoolState, vm: &Vm) -> Option<String> {
     }
     let needs_no_lease = vm.is_lease_exempt() || state.unfenced.contains(&host.id);
     if needs_no_lease && state.unmanaged_vms(host.id).next().is_some() {
-        return Some(format!("it may still run on host {name}: {}", confirmation(state, host)));
+        return Some(format!("it may still run on host {name}: {}", state.confirmation(host)));
     }
     let why = if vm.ha() == HaPolicy::None {
         format!(
             "automatic restart is disabled for this VM: {} and start it elsewhere",
-            confirmation(state, host)
+            state.confirmation(host)
         )
     } else if needs_no_lease {
-        format!("it may still run there, because recovery was off: {}", confirmation(state, host))
+        format!("it may still run there, because recovery was off: {}", state.confirmation(host))
     } else if state.settings.ha_braked {
         "recovery is on hold: check the hosts, then run `poolctl ha resume`".to_owned()
     } else if state.settings.ha_disarmed {
@@ -51,13 +51,21 @@ pub(super) fn unmanaged(state: &PoolState, vm: &Vm, host: &Host) -> Option<Strin
     runs.then(|| format!("it runs unmanaged: start poold on host {name}, or run `poolctl ha recover {name}`"))
 }
 
-/// Returns how an operator proves that no guest runs on a host that is down.
-fn confirmation(state: &PoolState, host: &Host) -> String {
-    let name = &host.name;
-    match state.unmanaged_vms(host.id).next() {
-        Some(_) => format!("only the daemon of {name} is silent, so start poold there"),
-        None => format!(
-            "bring {name} back, or make sure that it is off, then run `poolctl host confirm-dead {name}`"
-        ),
-    }
+/// Returns the cause and remedy if a host can't go on with one of a VM's processes.
+pub(crate) fn stuck_process(state: &PoolState, vm: &Vm) -> Option<String> {
+    let (host, fault) = state.stuck_process(vm)?;
+    let (host, name) = (state.host_name(host), &vm.name);
+    let remedy = if vm.desired == Desired::Stopped {
+        format!("`poolctl vm stop {name} --force` ends the process")
+    } else if state.check_steady(vm.id).is_ok() {
+        format!("`poolctl vm reboot {name} --force` replaces the process")
+    } else {
+        format!("run `poolctl vm stop {name} --force`, and start it again")
+    };
+    Some(match fault {
+        ProcessFault::Hangs => format!("its process on host {host} does not respond: {remedy}"),
+        ProcessFault::Fails { text } => {
+            format!("host {host} can't {text}; remove the cause, or else {remedy}")
+        }
+    })
 }

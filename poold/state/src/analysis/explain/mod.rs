@@ -18,6 +18,7 @@ mod placement;
 mod task;
 mod volume;
 
+pub(crate) use hosts::stuck_process;
 pub use owners::{OwnerReport, OwnerReports, Stall};
 pub use volume::{NextStep, VolumeExplanation, explain_volume, replica_gone_since};
 
@@ -80,11 +81,13 @@ pub fn problem(state: &PoolState, vm: &Vm, now_ms: u64) -> Option<String> {
         Some(format!("it waits for vm {}, by the start order of their group", other.name))
     };
     hosts::wait(state, vm)
-        .or_else(|| vm.problem.clone())
         .or_else(|| without_space(state, vm))
         .or_else(|| without_network(state, vm))
         .or_else(|| stranded(state, vm))
         .or_else(|| vm.placement.and_then(|_| without_disk(state, vm)))
+        .or_else(|| stuck_process(state, vm))
+        // The cause of the last restart comes after what holds the VM up now.
+        .or_else(|| vm.problem.clone())
         .or_else(has_failed)
         .or_else(reboots)
         .or_else(|| of_container(vm, now_ms))
@@ -186,6 +189,7 @@ fn reasons(state: &PoolState, vm: &Vm) -> Vec<String> {
         }),
     }
     reasons.extend(without_disk(state, vm));
+    reasons.extend(stuck_process(state, vm));
     if vm.failures > 0 {
         reasons.push(format!("consecutive failures after start: {}", vm.failures));
     }

@@ -236,7 +236,7 @@ impl Change<'_> {
             self.end_task(task, TaskState::Done);
             return Ok(());
         };
-        self.check_steady(id)?;
+        self.state.check_steady(id)?;
         let limit_ms = self.stop_limit_ms(id)? + self.state.settings.timing.vm_start_ms;
         let vm = self.vm_mut(id)?;
         (vm.task, vm.reboot) = (Some(task), Some(StopMode::Clean));

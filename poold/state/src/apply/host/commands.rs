@@ -41,6 +41,7 @@ impl Change<'_> {
             HostCommand::RecoverGuests { host } => self.recover_guests(*host),
             HostCommand::SetLink { name, addresses } => self.set_link(name, addresses),
             HostCommand::SetLinkFaults { host, faults } => self.set_link_faults(*host, faults),
+            HostCommand::SetStuckProcesses { host, processes } => self.set_stuck_processes(*host, processes),
             HostCommand::SetWitness { host } => self.set_witness(*host),
             HostCommand::CountStart { host, start, attempt } => self.count_start(*host, *start, *attempt),
             HostCommand::SetHostAddresses { host, addresses } => self.set_host_addresses(*host, addresses),

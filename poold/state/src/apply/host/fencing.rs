@@ -7,7 +7,7 @@
 
 use crate::apply::{Applied, Change, placement::search::check_up};
 use crate::state::{Desired, EventKind, PoolState, Unfenced, Vm};
-use crate::{outcome::Outcome, rejection::Rejection};
+use crate::{outcome::Outcome, rejection::Rejection, safety::Rule};
 use types::HostId;
 
 impl PoolState {
@@ -29,6 +29,15 @@ impl PoolState {
         let incoming = self.running_migrations().filter(|it| it.target == host && it.is_armed());
         self.vms_on(host).chain(incoming.filter_map(|it| self.vms.get(&it.vm))).any(needs_no_lease)
             || self.unfenced.contains(&host) && self.routers_on(host).next().is_some()
+    }
+
+    /// Returns whether a daemon may act for `host` although its data directory was last used on another machine.
+    /// `tests/models/confirmation.pml` checks this.
+    #[must_use]
+    pub fn is_former_machine_fenced(&self, host: HostId) -> bool {
+        self.hosts.get(&host).is_none_or(|host| !host.is_up())
+            && self.unmanaged_vms(host).next().is_none()
+            && !(self.may_run_without_lease(host) && Rule::OtherMachineAwaitsConfirmation.holds())
     }
 
     /// Returns whether `UpdateFencing` would change anything for `host`.

@@ -8,6 +8,7 @@ use crate::command::VmCommand;
 use crate::features::Feature;
 use crate::outcome::Outcome;
 use crate::rejection::{ClusterRejection, Rejection};
+use crate::safety::Rule;
 use crate::state::{Desired, GuestLease, Host, HostState, PoolState, Vm};
 use std::collections::BTreeMap;
 use types::{Epoch, HostId, VmId};
@@ -45,9 +46,22 @@ impl PoolState {
 
     /// Checks an operator's word that a host is off against its guest leases, which prove that it is alive.
     pub(crate) fn check_may_be_off(&self, host: HostId) -> Result<(), Rejection> {
-        let proof = self.unmanaged_vms(host).next().filter(|_| self.has_feature(Feature::SilentHosts));
+        let is_checked =
+            self.has_feature(Feature::SilentHosts) && Rule::GuestLeasesRefuteConfirmation.holds();
+        let proof = self.unmanaged_vms(host).next().filter(|_| is_checked);
         let Some(vm) = proof else { return Ok(()) };
         Err(ClusterRejection::HostAlive { host: self.host_name(host), vm: vm.name.clone() }.into())
+    }
+
+    /// Returns how an operator proves that no guest runs on a host that is down.
+    pub(crate) fn confirmation(&self, host: &Host) -> String {
+        let name = &host.name;
+        match self.unmanaged_vms(host.id).next() {
+            Some(_) => format!("only the daemon of {name} is silent, so start poold there"),
+            None => format!(
+                "bring {name} back, or make sure that it is off, then run `poolctl host confirm-dead {name}`"
+            ),
+        }
     }
 
     /// Checks that the VM of a host that is down holds no guest lease.

@@ -216,6 +216,7 @@ impl Change<'_> {
         let (name, is_drained) = (host.name.clone(), host.duty == HostMaintenance::Maintenance);
         self.state.silences.remove(&id);
         self.state.impairments.retain(|(host, _)| *host != id);
+        self.state.stuck_processes.remove(&id);
         let message = match is_drained {
             true => "is off for maintenance",
             false => "is down: it stopped renewing its lease",
@@ -364,6 +365,7 @@ impl Change<'_> {
         self.state.tunnels.remove(&id);
         self.state.silences.remove(&id);
         self.state.impairments.retain(|(host, _)| *host != id);
+        self.state.stuck_processes.remove(&id);
         let host = self.host_mut(id)?;
         host.state = HostState::Removed;
         host.lost_ms = None;

@@ -11,5 +11,6 @@ mod maintenance;
 mod membership;
 mod removal;
 mod silences;
+mod stuck_processes;
 #[cfg(test)]
 pub(crate) mod tests;

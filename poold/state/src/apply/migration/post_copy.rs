@@ -2,10 +2,12 @@
 //!
 //! The two processes need no daemon, so such a migration outlasts the verdict that either host is down. Ending it would make
 //! the source's daemon destroy the only copy of the missing pages. It is done when a process reports that all have arrived.
+//! `tests/models/post_copy.pml` checks this.
 
 use crate::apply::{Applied, Change};
 use crate::features::Feature;
 use crate::rejection::Rejection;
+use crate::safety::Rule;
 use crate::state::{Migration, MigrationOutcome, MigrationPhase, PoolState, Vm, host_down_text};
 use types::{MigrationId, VmId};
 
@@ -17,6 +19,7 @@ impl PoolState {
             && migration.options.policy.is_post_copy()
             && self.vms.get(&migration.vm).is_some_and(Vm::is_reported_running)
             && self.has_feature(Feature::SilentHosts)
+            && Rule::PostCopyOutlastsVerdict.holds()
     }
 
     /// Returns the migration from which a running VM may still lack pages.

@@ -13,10 +13,11 @@ use crate::{
     outcome::Outcome,
     rejection::{NetworkRejection, Rejection},
     spec::NicSpec,
-    state::{EventKind, Host, Neighbour, Network, NetworkAddressing, PoolState},
+    state::{EventKind, Host, Key, Neighbour, Network, NetworkAddressing, PoolState},
 };
 use std::{
     collections::{BTreeMap, BTreeSet},
+    iter::Peekable,
     net::{IpAddr, Ipv4Addr, SocketAddr},
 };
 use types::{Epoch, Ipv4Range, NetworkId, VmId};
@@ -27,7 +28,8 @@ pub(crate) struct FreeAddresses {
     next: u64,
     last: u64,
     excluded: Vec<Ipv4Range>,
-    taken: BTreeSet<Ipv4Addr>,
+    /// In ascending order.
+    taken: Peekable<std::vec::IntoIter<Ipv4Addr>>,
 }
 
 impl FreeAddresses {
@@ -47,7 +49,8 @@ impl Iterator for FreeAddresses {
             let ip = Ipv4Addr::from_bits(self.next as u32);
             let excluded = self.excluded.iter().find(|range| range.contains(ip));
             self.next = u64::from(excluded.map_or(ip, |range| range.last()).to_bits()) + 1;
-            if excluded.is_none() && !self.taken.contains(&ip) {
+            while self.taken.next_if(|taken| *taken < ip).is_some() {}
+            if excluded.is_none() && self.taken.peek() != Some(&ip) {
                 return Some(ip);
             }
         }
@@ -89,8 +92,7 @@ impl PoolState {
 
     /// Returns the addresses allocated to VMs on a network.
     pub fn allocated_addresses(&self, network: NetworkId) -> impl Iterator<Item = Ipv4Addr> {
-        let nics = self.vms.values().flat_map(nics_of).filter(move |nic| nic.network == network);
-        nics.filter_map(|nic| nic.ip).chain(self.exits_on(network).map(|(_, ip)| ip))
+        self.vm_addresses(network).chain(self.exits_on(network).map(|(_, ip)| ip))
     }
 
     /// Returns the free addresses of a network, treating those in `given` as allocated.
@@ -100,7 +102,7 @@ impl PoolState {
         addressing: &NetworkAddressing,
         given: impl Iterator<Item = Ipv4Addr>,
     ) -> FreeAddresses {
-        let mut taken: BTreeSet<Ipv4Addr> = given.chain(addressing.gateway).collect();
+        let mut taken: Vec<Ipv4Addr> = given.chain(addressing.gateway).collect();
         if !self.replays(OldRule::UncheckedAddresses) {
             taken.extend(&addressing.dns);
             taken.extend(network.neighbours.iter().map(|neighbour| neighbour.ip));
@@ -112,10 +114,13 @@ impl PoolState {
         let range = addressing.range;
         let first = range.map_or(first, |range| range.first().to_bits().max(first));
         let last = range.map_or(last, |range| range.last().to_bits().min(last));
-        let shared =
-            self.nics_on(network.id).flat_map(|(_, nic)| &nic.options.also).filter_map(|it| it.ipv4_range());
+        let nics =
+            self.vms_with(Key::Extras(network.id)).flat_map(nics_of).filter(|nic| nic.network == network.id);
+        let shared = nics.flat_map(|nic| &nic.options.also).filter_map(|it| it.ipv4_range());
         let excluded = addressing.excluded.iter().copied().chain(shared).collect();
-        FreeAddresses { next: first.into(), last: last.into(), excluded, taken }
+        // This sort takes linear time, since the VMs' addresses are in order already.
+        taken.sort_by_key(|ip| ip.to_bits());
+        FreeAddresses { next: first.into(), last: last.into(), excluded, taken: taken.into_iter().peekable() }
     }
 }
 
@@ -129,7 +134,7 @@ impl Change<'_> {
         new: &[NicSpec],
     ) -> Result<Ipv4Addr, Rejection> {
         let new = new.iter().filter(|nic| nic.network == network.id).filter_map(|nic| nic.ip);
-        let given: BTreeSet<Ipv4Addr> = self.state.allocated_addresses(network.id).chain(new).collect();
+        let given: Vec<Ipv4Addr> = self.state.allocated_addresses(network.id).chain(new).collect();
         let free = self.state.free_addresses(network, addressing, given.iter().copied()).next();
         let in_range = |ip: Ipv4Addr| addressing.range.is_none_or(|range| range.contains(ip));
         let may_be_gone = || {

@@ -14,10 +14,7 @@ use crate::{
         network::is_interface_name,
     },
 };
-use std::{
-    collections::BTreeSet,
-    net::{IpAddr, SocketAddr},
-};
+use std::net::{IpAddr, SocketAddr};
 use types::{Ipv4Range, Ipv4Subnet, MacAddress, NetworkId, VmId, settings::NetworkSetting};
 
 /// First byte of every generated MAC address: locally administered, unicast.
@@ -207,15 +204,13 @@ impl Change<'_> {
         Ok(nics)
     }
 
-    fn all_nics(&self) -> impl Iterator<Item = &NicSpec> {
-        self.state.vms.values().flat_map(nics_of)
-    }
-
     /// Returns the requested MAC address if it is unused. Otherwise generates an address from 40 bits of a hash of the
     /// pool, the VM and the NIC, so that another pool on the same segment is unlikely to pick it too.
     fn free_mac(&self, vm: VmId, wanted: Option<MacAddress>, new: &[NicSpec]) -> MacAddress {
-        let taken: BTreeSet<MacAddress> = self.all_nics().chain(new).filter_map(|nic| nic.mac).collect();
-        let is_free = |mac: &MacAddress| !taken.contains(mac) && *mac != MAC_OF_DHCP;
+        let is_free = |mac: &MacAddress| {
+            let is_new = new.iter().any(|nic| nic.mac == Some(*mac));
+            !is_new && *mac != MAC_OF_DHCP && self.state.vms_with_mac(*mac).next().is_none()
+        };
         if self.state.replays(OldRule::UncheckedAddresses) {
             return self.legacy_mac(vm, new, is_free);
         }

@@ -1,6 +1,6 @@
 //! The names and port forwards by which the VMs of a network are reached.
 
-use crate::state::{Network, NicSpec, PoolState, Vm};
+use crate::state::{Key, Network, NicSpec, PoolState, Vm};
 use std::collections::BTreeSet;
 use types::NetworkId;
 use types::nic::{Forward, is_dns_label};
@@ -17,21 +17,24 @@ impl Network {
 }
 
 impl PoolState {
-    fn running_nics_on(&self, network: NetworkId) -> impl Iterator<Item = (&Vm, &NicSpec)> {
-        self.vms.values().flat_map(move |vm| {
+    fn running_nics_on(&self, network: NetworkId, key: Key) -> impl Iterator<Item = (&Vm, &NicSpec)> {
+        self.vms_with(key).flat_map(move |vm| {
             vm.running_spec().nics.iter().filter(move |nic| nic.network == network).map(move |nic| (vm, nic))
         })
     }
 
     /// Returns the forwards of a network, with the NIC as its guest has it now.
     pub fn forwards_on(&self, network: NetworkId) -> impl Iterator<Item = (&Vm, &NicSpec, Forward)> {
-        self.running_nics_on(network)
+        self.running_nics_on(network, Key::Extras(network))
             .flat_map(|(vm, nic)| vm.options_of(nic).forwards.iter().map(move |it| (vm, nic, *it)))
     }
 
     /// Returns a hosts(5) line for each included VM of a network. An alias never shadows the name of a VM.
     pub fn host_lines(&self, network: &Network, includes: impl Fn(&Vm) -> bool) -> Vec<String> {
-        let nics: Vec<_> = self.running_nics_on(network.id).filter(|(vm, _)| includes(vm)).collect();
+        let nics: Vec<_> = self
+            .running_nics_on(network.id, Key::Network(network.id))
+            .filter(|(vm, _)| includes(vm))
+            .collect();
         let (taken, domain): (BTreeSet<_>, _) =
             (nics.iter().map(|(vm, _)| vm.name.to_ascii_lowercase()).collect(), network.domain());
         let line = |(vm, nic): (&Vm, &NicSpec)| {

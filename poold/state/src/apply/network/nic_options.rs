@@ -61,7 +61,7 @@ fn check_values(options: &NicOptions, network: &Network) -> Result<(), Rejection
 impl PoolState {
     /// Returns the desired and the running NICs on a network, which may be the same twice.
     pub(crate) fn nics_on(&self, network: NetworkId) -> impl Iterator<Item = (&Vm, &NicSpec)> {
-        self.vms.values().flat_map(move |vm| {
+        self.vms_on_network(network).flat_map(move |vm| {
             nics_of(vm).filter(move |nic| nic.network == network).map(move |nic| (vm, nic))
         })
     }

@@ -56,10 +56,29 @@ impl PoolState {
         let vm_differs = |(old, new): (&Vm, &Vm)| {
             inputs(old) != inputs(new) || self.policies_tell_apart(&old.metadata.labels, &new.metadata.labels)
         };
+        let mut differs = self.rules_may_differ(other);
+        self.vms.changes(&other.vms, |_, old, new| differs = differs || old.zip(new).is_none_or(vm_differs));
+        differs
+    }
+
+    /// Returns whether two states may have different rules or networks, apart from their VMs.
+    #[must_use]
+    pub fn rules_may_differ(&self, other: &Self) -> bool {
         let mut differs = self.settings.access_keys != other.settings.access_keys;
         self.rule_sets.changes(&other.rule_sets, |_, _, _| differs = true);
         self.networks.changes(&other.networks, |_, _, _| differs = true);
-        self.vms.changes(&other.vms, |_, old, new| differs = differs || old.zip(new).is_none_or(vm_differs));
+        differs
+    }
+
+    /// Returns whether a peer stands for other addresses in `other`, which has the same rules and networks. It reads only
+    /// the VMs that differ.
+    #[must_use]
+    pub fn peer_differs(&self, other: &Self, owner: &Labels, peer: &Peer, network: NetworkId) -> bool {
+        let mut differs = false;
+        self.vms.changes(&other.vms, |_, old, new| {
+            let [old, new] = [old, new].map(|vm| self.prefixes_among(vm.into_iter(), owner, peer, network));
+            differs |= old != new;
+        });
         differs
     }
 
@@ -99,6 +118,16 @@ impl PoolState {
     /// left out: they are translated on the way, and may be used again here.
     #[must_use]
     pub fn peer_prefixes(&self, set: &RuleSet, peer: &Peer, network: NetworkId) -> Vec<IpPrefix> {
+        self.prefixes_among(self.vms.values(), &set.owner, peer, network)
+    }
+
+    fn prefixes_among<'a>(
+        &self,
+        vms: impl Iterator<Item = &'a Vm>,
+        owner: &Labels,
+        peer: &Peer,
+        network: NetworkId,
+    ) -> Vec<IpPrefix> {
         let is_peer: &dyn Fn(&Vm) -> bool = match peer {
             Peer::Any => return everywhere(),
             Peer::Prefix(prefix) => return vec![*prefix],
@@ -110,7 +139,7 @@ impl PoolState {
             self.networks.get(&nic.network).is_some_and(|it| it.link.is_lan())
                 && nic.ip.zip(subnet).is_none_or(|(ip, own)| !own.contains(ip))
         };
-        let peers = self.vms.values().filter(|vm| covers(&set.owner, &vm.metadata.labels) && is_peer(vm));
+        let peers = vms.filter(|vm| covers(owner, &vm.metadata.labels) && is_peer(vm));
         let nics = peers
             .flat_map(|vm| &vm.running_spec().nics)
             .filter(|nic| nic.ip.is_some() && (nic.network == network || is_routed(nic)));

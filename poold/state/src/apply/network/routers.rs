@@ -1,17 +1,42 @@
 //! Places the routers of private networks, and chooses the paths of their tunnels.
 
+use super::lifecycle::nics_of;
 use crate::{
     apply::{Applied, Change, truncate_text},
     command::PrivateCommand,
     outcome::Outcome,
     state::{EventKind, Host, HostMaintenance, Link, NetworkFault, PoolState, Router, TaskKind, Tunnel},
 };
+use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
 use types::{HostId, MacAddress, NetworkId};
 
 impl PoolState {
     pub fn routers_on(&self, host: HostId) -> impl Iterator<Item = NetworkId> {
         self.private_networks.iter().filter(move |(_, it)| it.router.host == Some(host)).map(|(id, _)| *id)
+    }
+
+    /// Returns the private networks whose routers may have to change between `older` and this state.
+    #[must_use]
+    pub fn routers_changed_since(&self, older: &Self) -> BTreeSet<NetworkId> {
+        let mut concerns_all =
+            self.unfenced != older.unfenced || self.settings.timing != older.settings.timing;
+        older.networks.changes(&self.networks, |_, _, _| concerns_all = true);
+        older.hosts.changes(&self.hosts, |_, old, new| {
+            concerns_all |=
+                old.map(|host| (host.state, &host.network)) != new.map(|host| (host.state, &host.network));
+        });
+        let mut changed: BTreeSet<_> =
+            self.private_networks.keys().copied().filter(|_| concerns_all).collect();
+        older.private_networks.changes(&self.private_networks, |id, _, _| _ = changed.insert(*id));
+        older.vms.changes(&self.vms, |_, old, new| {
+            let [before, after] =
+                [old, new].map(|vm| vm.map(|vm| (&vm.name, &vm.spec.nics, &vm.running_spec().nics)));
+            if before != after {
+                changed.extend([old, new].into_iter().flatten().flat_map(nics_of).map(|nic| nic.network));
+            }
+        });
+        changed
     }
 
     /// Returns whether a router on this host may be passing packets.
@@ -71,6 +96,11 @@ impl PoolState {
         let router = &self.private_networks.get(&id)?.router;
         match router.host.and_then(|host| self.hosts.get(&host)) {
             None => Some("no host can run it".to_owned()),
+            Some(host) if !host.is_up() && self.unfenced.contains(&host.id) => Some(format!(
+                "its host {} is down, but may still run it: {}",
+                host.name,
+                self.confirmation(host)
+            )),
             Some(host) if !host.is_up() => Some(format!("its host {} is down", host.name)),
             Some(_) => router.problem.clone(),
         }

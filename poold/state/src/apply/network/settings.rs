@@ -56,13 +56,6 @@ impl PoolState {
         network.neighbours.retain(|it| subnet.is_some_and(|subnet| subnet.contains(it.ip)));
         Ok(network)
     }
-
-    /// Returns the VMs that have a NIC on a network.
-    fn vms_on_network(&self, network: &Network) -> Vec<VmId> {
-        let id = network.id;
-        let vms = self.vms.values().filter(|vm| nics_of(vm).any(|nic| nic.network == id));
-        vms.map(|vm| vm.id).collect()
-    }
 }
 
 fn changed_addressing(
@@ -156,7 +149,7 @@ impl Change<'_> {
     }
 
     pub(super) fn check_no_running_vms(&self, network: &Network) -> Result<(), Rejection> {
-        match self.state.vms_on_network(network).into_iter().find(|vm| self.is_placed(*vm)) {
+        match self.state.vms_on_network(network.id).map(|vm| vm.id).find(|vm| self.is_placed(*vm)) {
             Some(vm) => Err(self.would_cut_off(network, vm)),
             None => Ok(()),
         }
@@ -176,7 +169,7 @@ impl Change<'_> {
     fn reassign_addresses(&mut self, network: &Network) -> Result<usize, Rejection> {
         let addressing = network.addressing.as_ref();
         let fits = |ip: Ipv4Addr| addressing.is_some_and(|addressing| addressing.is_assignable(ip));
-        let vms = self.state.vms_on_network(network);
+        let vms: Vec<VmId> = self.state.vms_on_network(network.id).map(|vm| vm.id).collect();
         let kept: BTreeSet<Ipv4Addr> =
             self.state.allocated_addresses(network.id).filter(|ip| fits(*ip)).collect();
         let free = |addressing| self.state.free_addresses(network, addressing, kept.iter().copied());

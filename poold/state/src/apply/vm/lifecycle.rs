@@ -20,7 +20,11 @@ use types::{HostId, TaskId, VmId};
 
 impl Change<'_> {
     pub(crate) fn create_vm(&mut self, create: &CreateVm) -> Applied {
-        check_name(ObjectKind::Vm, &create.name, self.state.vms.values().map(|vm| vm.name.as_str()))?;
+        check_name(
+            ObjectKind::Vm,
+            &create.name,
+            self.state.vms_named(&create.name).map(|vm| vm.name.as_str()),
+        )?;
         check_object_limit(ObjectKind::Vm, self.state.vms.len(), VMS_MAX)?;
         let id = VmId(self.index);
         let mut spec = self.checked_spec(id, &create.spec)?;
@@ -254,7 +258,7 @@ impl Change<'_> {
     }
 
     pub(crate) fn reboot_vm(&mut self, id: VmId, mode: StopMode) -> Applied {
-        self.check_steady(id)?;
+        self.state.check_steady(id)?;
         let vm = self.state.vm(id)?;
         let (placement, task) = (vm.placement, vm.task.filter(|_| vm.reboot.is_some()));
         let limit_ms = self.stop_limit_ms(id)? + self.state.settings.timing.vm_start_ms;
@@ -282,7 +286,7 @@ impl Change<'_> {
     }
 
     pub(crate) fn pause_vm(&mut self, id: VmId) -> Applied {
-        self.check_steady(id)?;
+        self.state.check_steady(id)?;
         let vm = self.vm_mut(id)?;
         if vm.desired != Desired::Paused {
             vm.desired = Desired::Paused;
@@ -292,7 +296,7 @@ impl Change<'_> {
     }
 
     pub(crate) fn resume_vm(&mut self, id: VmId) -> Applied {
-        self.check_steady(id)?;
+        self.state.check_steady(id)?;
         let vm = self.vm_mut(id)?;
         if vm.desired != Desired::Paused {
             return Err(Rejection::VmNotPaused { vm: vm.name.clone() });
@@ -301,13 +305,15 @@ impl Change<'_> {
         self.vm_event(EventKind::VmDesired, id, format!("resume requested by {}", self.principal));
         Ok(Outcome::Vm(id))
     }
+}
 
+impl crate::PoolState {
     /// Checks that a VM is running or paused on a host that is up, and is not stopping, migrating, suspending or
     /// resuming.
     pub(crate) fn check_steady(&self, id: VmId) -> Result<(), Rejection> {
-        let vm = self.state.vm(id)?;
+        let vm = self.vm(id)?;
         let name = || vm.name.clone();
-        let Some(placement) = vm.placement else { return Err(self.state.without_host(vm)) };
+        let Some(placement) = vm.placement else { return Err(self.without_host(vm)) };
         if vm.desired == Desired::Stopped {
             return Err(Rejection::VmIsStopping { vm: name() });
         }
@@ -317,7 +323,7 @@ impl Change<'_> {
         if vm.is_stored() {
             return Err(VmRejection::MemoryBusy { vm: name() }.into());
         }
-        check_up(self.state.host(placement)?)?;
+        check_up(self.host(placement)?)?;
         if vm.is_reported_running() { Ok(()) } else { Err(Rejection::VmNotRunning { vm: name() }) }
     }
 }

@@ -160,7 +160,7 @@ impl Change<'_> {
     /// Returns the name for the firmware volume that this entry creates.
     pub(super) fn firmware_volume_name(&self, vm: &str) -> String {
         let name = format!("{vm}-firmware");
-        let is_free = is_valid_name(&name) && self.state.volumes.values().all(|volume| volume.name != name);
+        let is_free = is_valid_name(&name) && self.state.volumes_named(&name).next().is_none();
         if is_free { name } else { format!("firmware-{}", self.index) }
     }
 

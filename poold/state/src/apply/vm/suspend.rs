@@ -120,7 +120,7 @@ impl Change<'_> {
         id: VmId,
         snapshot: Option<VmSnapshotId>,
     ) -> Result<HostId, Rejection> {
-        self.check_steady(id)?;
+        self.state.check_steady(id)?;
         self.interrupt_captures(id)?;
         let vm = self.state.vm(id)?;
         let name = || vm.name.clone();

@@ -62,7 +62,11 @@ impl Change<'_> {
         replicas: Option<u32>,
         avoid: &BTreeSet<StoreId>,
     ) -> Applied {
-        check_name(ObjectKind::Volume, name, self.state.volumes.values().map(|volume| volume.name.as_str()))?;
+        check_name(
+            ObjectKind::Volume,
+            name,
+            self.state.volumes_named(name).map(|volume| volume.name.as_str()),
+        )?;
         check_object_limit(ObjectKind::Volume, self.state.volumes.len(), VOLUMES_MAX)?;
         check_size(size)?;
         let mut candidates = self.state.replica_stores();

@@ -193,7 +193,11 @@ impl Change<'_> {
             return Err(CopyRejection::VolumeExists { id, volume, host }.into());
         }
         self.check_replica_complete(copy, given_up, id.to_string())?;
-        check_name(ObjectKind::Volume, name, self.state.volumes.values().map(|volume| volume.name.as_str()))?;
+        check_name(
+            ObjectKind::Volume,
+            name,
+            self.state.volumes_named(name).map(|volume| volume.name.as_str()),
+        )?;
         check_object_limit(ObjectKind::Volume, self.state.volumes.len(), VOLUMES_MAX)?;
         check_size(*size)?;
         let wanted = self.state.replicas_of_new(*replicas)?;

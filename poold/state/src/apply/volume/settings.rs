@@ -103,7 +103,11 @@ impl Change<'_> {
         if old == name {
             return Ok(());
         }
-        check_name(ObjectKind::Volume, name, self.state.volumes.values().map(|volume| volume.name.as_str()))?;
+        check_name(
+            ObjectKind::Volume,
+            name,
+            self.state.volumes_named(name).map(|volume| volume.name.as_str()),
+        )?;
         self.volume_mut(id)?.name = name.to_owned();
         self.rename_in_tasks(&format!("volume {old}"), &format!("volume {name}"));
         self.rename_in_backups(BackupSource::Volume(id))?;

@@ -174,7 +174,7 @@ impl Change<'_> {
     pub(crate) fn clone_volume(&mut self, id: SnapshotId, name: &str) -> Applied {
         let snapshot = self.state.snapshot(id)?;
         let at = snapshot.taken_at().ok_or_else(|| self.state.not_ready(snapshot))?;
-        check_name(ObjectKind::Volume, name, self.state.volumes.values().map(|it| it.name.as_str()))?;
+        check_name(ObjectKind::Volume, name, self.state.volumes_named(name).map(|it| it.name.as_str()))?;
         check_object_limit(ObjectKind::Volume, self.state.volumes.len(), VOLUMES_MAX)?;
         let origin = self.state.volume(snapshot.volume)?;
         let below = origin.snapshots.iter().take_while(|other| **other <= id).count();

@@ -89,6 +89,8 @@ pub enum AlertKind {
     HostUnfenced,
     /// A host does not renew its lease, and the recovery time has not passed yet.
     HostSilent,
+    /// A VM's process hangs, or a change of it keeps failing.
+    ProcessStuck,
 }
 
 /// An alert: a problem that is still present, or whose end has not been notified yet.

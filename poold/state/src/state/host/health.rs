@@ -41,3 +41,19 @@ pub struct GuestLease {
     /// Whether an operator has stopped the renewals.
     pub is_revoked: bool,
 }
+
+/// A VM process, or its start, with which a host has made no progress for a while.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StuckProcess {
+    pub vm: types::VmId,
+    pub epoch: types::Epoch,
+    pub fault: ProcessFault,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ProcessFault {
+    /// The process does not answer its daemon.
+    Hangs,
+    /// Every attempt at a step fails. `text` has the step and the error, as in "pause it: …".
+    Fails { text: String },
+}

@@ -31,6 +31,7 @@ impl Process {
     pub(crate) fn describe_machine(&self, status: &mut v1::MachineStatus) {
         status.console_bytes = self.console.end();
         status.can_hand_over = true;
+        status.keeps_peers = true;
         status.migration = self.part.as_ref().map(migration_state);
         status.memory = self.stored.as_ref().map(MemoryVolumeJob::status);
         if let Some(vm) = &self.vm {

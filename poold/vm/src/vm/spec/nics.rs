@@ -3,8 +3,9 @@
 use crate::request::{Refusal, check};
 use guest_net::{Addressing, Ipv6Use, NetConfig, NicFilter, NicPolicy};
 use proto::firewall::PeerGroup;
-use proto::traffic::{SyntaxError, parse_all};
+use proto::traffic::{IpPrefix, SyntaxError, parse_all};
 use proto::{MacAddress, v1};
+use std::collections::HashMap;
 use std::net::Ipv4Addr;
 use std::num::NonZeroU16;
 
@@ -33,7 +34,7 @@ pub fn from_message(nic: &v1::NicConfig) -> Result<NetConfig, Refusal> {
     let mtu = u16::try_from(nic.mtu.min(MTU_MAX)).ok().and_then(NonZeroU16::new);
     let filter = NicFilter::default();
     if let Some(message) = &nic.policy {
-        filter.set_policy(policy(message)?);
+        filter.set_policy(policy(message, &Peers::new())?);
     }
     if nic.ip.is_empty() {
         return Ok(NetConfig { mac, addressing: None, ipv6, mtu, filter });
@@ -56,22 +57,31 @@ pub fn from_message(nic: &v1::NicConfig) -> Result<NetConfig, Refusal> {
     })
 }
 
+/// Lists of addresses by their digests.
+pub type Peers = HashMap<Vec<u8>, Vec<IpPrefix>>;
+
 /// Validates and converts the options and firewall rules of a NIC.
 ///
 /// # Errors
 /// A field is invalid.
-pub fn policy(message: &v1::NicPolicy) -> Result<NicPolicy, Refusal> {
+pub fn policy(message: &v1::NicPolicy, known: &Peers) -> Result<NicPolicy, Refusal> {
     let invalid = |error: SyntaxError| Refusal::Invalid { field: "nics.policy", problem: error.to_string() };
     let group = |it: &v1::PeerGroup| {
+        let prefixes = if it.prefixes.is_empty() && !it.digest.is_empty() {
+            let problem = "it refers to addresses that the process does not have".to_owned();
+            known.get(&it.digest).cloned().ok_or(Refusal::Invalid { field: "nics.policy", problem })?
+        } else {
+            parse_all(&it.prefixes).map_err(invalid)?
+        };
         Ok(PeerGroup {
-            prefixes: parse_all(&it.prefixes)?,
-            inbound: parse_all(&it.inbound)?,
-            outbound: parse_all(&it.outbound)?,
+            prefixes,
+            inbound: parse_all(&it.inbound).map_err(invalid)?,
+            outbound: parse_all(&it.outbound).map_err(invalid)?,
         })
     };
     Ok(NicPolicy {
         options: message.options.clone().unwrap_or_default().parse().map_err(invalid)?,
-        firewall: message.firewall.iter().map(group).collect::<Result<_, _>>().map_err(invalid)?,
+        firewall: message.firewall.iter().map(group).collect::<Result<_, Refusal>>()?,
     })
 }
 

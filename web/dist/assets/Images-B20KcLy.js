@@ -1,1 +1,0 @@
-export{n as ImportIso,t as default}from"./Images-CW3hj7E.js";

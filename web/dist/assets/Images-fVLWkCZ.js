@@ -1,0 +1,1 @@
+export{n as ImportIso,t as default}from"./Images-DdSnhJr.js";

@@ -1,0 +1,1 @@
+import{Fi as e,T as t,ei as n,vi as r}from"./shared-CWfH4e7.js";function i(i,a){let o=n(e=>[...e.hosts.map(e=>[e.state,e.role,e.problem]),e.volumes.flatMap(e=>e.replicas).filter(e=>e.state===`in-sync`).length].join());return t(t=>e(r).planDrain({ref:i.name},{signal:t}),[i.name,i.duty,a,o])}export{i as t};
