@@ -4,6 +4,7 @@ use super::{
     compose::{self, ComposeOptions},
     current::Current,
     execute,
+    extent::Extent,
     input::{self, ERRORS_MAX, Input},
     manifest::Manifest,
     plan::{self, DiskRemoval, Pruning},
@@ -155,7 +156,8 @@ pub(super) async fn apply(
 ) -> Result<(), Failure> {
     let ApplyArguments { dry_run, set, adopt, unplug, .. } = arguments;
     let removal = if unplug { DiskRemoval::HotUnplug } else { DiskRemoval::AtBoot };
-    let current = Current::read(&session.client, &manifests).await?;
+    let extent = if pruning.is_some() { Extent::Pool } else { Extent::of(&manifests) };
+    let current = Current::read(&session.client, &manifests, extent).await?;
     let mut steps = match plan::make(manifests, &current, pruning.as_ref(), removal) {
         Ok(steps) => steps,
         Err(errors) => return refuse(errors, session.output.format()),

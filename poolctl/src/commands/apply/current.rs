@@ -1,8 +1,10 @@
 //! Reads the part of the pool's state that a plan needs.
 
 use super::{
+    extent::{self, Extent},
     manifest::Manifest,
-    schema::{BUILT_IN_EXITS, IMAGE, Kind, MOUNTS},
+    references::references,
+    schema::{IMAGE, Kind},
     settings::Settings,
 };
 use crate::{
@@ -43,40 +45,6 @@ pub struct Current {
     names: BTreeMap<&'static str, BTreeSet<String>>,
 }
 
-/// A setting's reference to another object.
-pub struct Reference {
-    pub key: &'static str,
-    pub kind: names::Kind,
-    pub name: String,
-}
-
-pub fn references(settings: &Settings) -> Vec<Reference> {
-    let mut all = Vec::new();
-    for (&key, value) in &settings.0 {
-        let kind = match key {
-            "disks" | "volumes" | "pc.firmware_volume" | MOUNTS => names::Kind::Volume,
-            "kernel" | "initrd" | "pc.cdroms" | "pc.firmware_image" => names::Kind::Image,
-            "vms" | "except" => names::Kind::Vm,
-            "nics" => names::Kind::Network,
-            "exit" if !BUILT_IN_EXITS.contains(&settings.text(key)) => names::Kind::Network,
-            "firewall" => names::Kind::Firewall,
-            "container.secrets" => names::Kind::Secret,
-            "cluster" => names::Kind::Cluster,
-            "hosts" | "router_host" => names::Kind::Host,
-            "groups" => names::Kind::Group,
-            "target" | "copy_target" => names::Kind::BackupTarget,
-            _ => continue,
-        };
-        let items = value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice).iter();
-        let named = items
-            .filter_map(|item| item.get("network").or(item.get("volume")).unwrap_or(item).as_str())
-            .filter_map(|it| if key == "container.secrets" { it.split(':').next() } else { Some(it) })
-            .filter(|it| !it.is_empty());
-        all.extend(named.map(|name| Reference { key, kind: kind.clone(), name: name.to_owned() }));
-    }
-    all
-}
-
 /// Returns whether a VM has a process or saved memory, which keeps the settings that it booted with.
 pub fn is_booted(vm: &v1::Vm) -> bool {
     !vm.host.is_empty() || vm.state == "suspended"
@@ -100,14 +68,18 @@ pub fn if_permitted<T>(result: Result<T, Failure>) -> Result<Option<T>, Failure>
 }
 
 impl Current {
-    pub async fn read(client: &Client, manifests: &[Manifest]) -> Result<Self, Failure> {
+    pub async fn read(client: &Client, manifests: &[Manifest], extent: Extent) -> Result<Self, Failure> {
         let pool = call!(client, PoolServiceClient, show, v1::PoolShowRequest {}).await?;
         let user = call!(client, UserServiceClient, who_am_i, v1::WhoAmIRequest {}).await?;
         let scope =
             parse_pairs(&user.selector).map_err(|error| Failure::local("the role's selector", error))?;
         let mut current = Self { pool, scope, calls: user.calls, ..Self::default() };
         for kind in [Kind::Vm, Kind::Volume, Kind::Network, Kind::Firewall, Kind::Group, Kind::BackupPlan] {
-            let listed = current.list(client, kind).await;
+            let listed = match extent.names(kind, manifests, &current.vms) {
+                Some(names) if names.is_empty() => continue,
+                Some(names) if kind == Kind::Volume => current.list_volumes(client, names, manifests).await,
+                names => current.list(client, kind, names.unwrap_or_default()).await,
+            };
             match manifests.iter().find(|manifest| manifest.kind == kind) {
                 Some(manifest) => listed.map_err(|failure| manifest.locate(failure, &[]))?,
                 None => if_permitted(listed).map(drop)?,
@@ -165,16 +137,32 @@ impl Current {
         Ok(())
     }
 
-    async fn list(&mut self, client: &Client, kind: Kind) -> Result<(), Failure> {
+    /// Lists the named volumes. If a new VM's disk must avoid one, any other name may matter too.
+    async fn list_volumes(
+        &mut self,
+        client: &Client,
+        names: Vec<String>,
+        manifests: &[Manifest],
+    ) -> Result<(), Failure> {
+        self.list(client, Kind::Volume, names).await?;
+        if extent::first_disk_names(manifests, &self.vms).any(|name| self.volumes.contains_key(&name)) {
+            self.list(client, Kind::Volume, Vec::new()).await?;
+        }
+        Ok(())
+    }
+
+    /// Lists the objects of a kind. VMs and volumes are limited to those that `names` concern, if there are any.
+    async fn list(&mut self, client: &Client, kind: Kind, names: Vec<String>) -> Result<(), Failure> {
         let objects: Vec<(Settings, String)> = match kind {
             Kind::Vm => {
-                let list = call!(client, VmServiceClient, list, v1::ListVmsRequest::default()).await?;
+                let request = v1::ListVmsRequest { keys: names, ..Default::default() };
+                let list = call!(client, VmServiceClient, list, request).await?;
                 self.vms = list.vms.into_iter().map(|vm| (vm.name.clone(), vm)).collect();
                 self.vms.values().map(|vm| (vm_settings(vm), vm.name.clone())).collect()
             }
             Kind::Volume => {
-                let list =
-                    call!(client, VolumeServiceClient, list, v1::ListVolumesRequest::default()).await?;
+                let request = v1::ListVolumesRequest { names, ..Default::default() };
+                let list = call!(client, VolumeServiceClient, list, request).await?;
                 self.volumes = list.volumes.into_iter().map(|volume| (volume.name.clone(), volume)).collect();
                 self.volumes
                     .values()

@@ -37,7 +37,7 @@ pub struct EditArguments {
 /// # Errors
 /// Fails if the object does not exist, the editor fails, or the edits can't be applied.
 pub async fn run(EditArguments { kind, name }: EditArguments, session: &mut Session) -> Result<(), Failure> {
-    let current = Current::read(&session.client, &[]).await?;
+    let current = Current::read(&session.client, &[], super::extent::Extent::Pool).await?;
     let before = current.settings(kind, &name).ok_or_else(|| {
         Failure::new(Exit::NotFound, "NOT_FOUND", "", format!("there is no {} `{name}`", kind.word()))
             .with_remedy(format!("poolctl {} list", kind.word()))

@@ -14,8 +14,9 @@ mod tests;
 mod vm;
 
 use super::{
-    current::{Current, Reference, is_booted, references},
+    current::{Current, is_booted},
     manifest::{Manifest, Overridden},
+    references::{Reference, references},
     schema::{Kind, MOUNTS},
     settings::{Settings, show},
     step::{Action, Phase, Step},

@@ -2,8 +2,9 @@
 
 use crate::{
     commands::apply::{
-        current::{Current, references},
+        current::Current,
         manifest::Manifest,
+        references::references,
         schema::Kind,
         settings::Settings,
         step::{Action, Phase, Step},
