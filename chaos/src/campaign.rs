@@ -13,13 +13,15 @@ use proto::process::MEMORY_DIFFERS;
 use tests::disks::has_volatile_disks;
 use tests::pool::Timing;
 use tests::vms::vm_number;
+use tests::wait::wait_for;
 use tests::{Accelerator, DiskKind, Injection, Network, Pool, VmSpec};
 
 use crate::collector::Collector;
-use crate::fault::Fault;
+use crate::fault::{Fault, Victim};
 use crate::finale;
 use crate::html_report;
 use crate::model::{Model, OtherLoad};
+use crate::moments;
 use crate::nemesis::{self, ActiveFault};
 use crate::observation::{Part, Recorder, Seen};
 use crate::pace;
@@ -28,6 +30,7 @@ use crate::plan::{FaultMix, Scale, Step};
 use crate::report::Report;
 use crate::soak;
 use crate::stamps::{self, Stamps};
+use crate::waits;
 use crate::workload::{EMULATED_WAIT, MIGRATE_EVERY, Workload};
 
 /// Number of API clients that race to create and delete the same objects.
@@ -40,6 +43,12 @@ const BOOT_DEADLINE: Duration = Duration::from_secs(60);
 const SETTLE_LOST_FACTOR: u32 = 6;
 /// Interval at which the daemons are checked for crashes while waiting.
 const WATCH_DAEMONS_EVERY: Duration = Duration::from_millis(200);
+
+/// With unprotected guests, every so many steps are followed by a power failure during a migration or a resync.
+const STEPS_PER_POWER_CUT: u64 = 3;
+
+/// Interval at which the operator of unprotected guests looks for remedies.
+const REMEDY_EVERY: Duration = Duration::from_secs(1);
 
 /// Pause between two steps of the model-checked workload, which leaves CPU time for guests and migrations.
 const MODEL_STEP_EVERY: Duration = Duration::from_millis(700);
@@ -138,6 +147,17 @@ pub fn run(config: &Config) -> Result<Report> {
             crate::routers::watch(pool, recorder, faults)?;
         } else {
             faults();
+        }
+        if config.course == FaultMix::Unprotected {
+            // The guests without HA that the last fault has ended need their operator, too.
+            let stop = AtomicBool::new(false);
+            std::thread::scope(|scope| {
+                scope.spawn(|| {
+                    pace::every(REMEDY_EVERY, &stop, || waits::restart_failed(pool, recorder, &vms))
+                });
+                finale::wait_healed(pool, recorder, &vms);
+                stop.store(true, Ordering::Relaxed);
+            });
         }
         finale::run_beside(pool, recorder, &vms, || model.finish())
     })
@@ -241,6 +261,12 @@ fn disturb(
             scope.spawn(|| pace::every(MODEL_STEP_EVERY, &stop_load, || model.step()));
         }
         scope.spawn(move || load.watch_state());
+        scope.spawn(|| pace::every(waits::RECORD_EVERY, &stop_load, || waits::record(pool, recorder, vms)));
+        if config.course == FaultMix::Unprotected {
+            scope.spawn(|| {
+                pace::every(REMEDY_EVERY, &stop_load, || waits::restart_failed(pool, recorder, vms))
+            });
+        }
         scope.spawn(|| stamps.serve());
         for client in 0..stamps::CLIENTS {
             let stamps = &stamps;
@@ -259,17 +285,26 @@ pub fn start_vms(config: &Config, pool: &Pool, recorder: &Recorder, vms: &[Strin
     pool.import_probe()?;
     let replicas = u32::try_from(config.hosts.min(3))?;
     for (position, vm) in vms.iter().enumerate() {
-        let disk = format!("{vm}-disk");
-        pool.create_volume(&disk, GUEST_DISK, replicas)?;
+        let (ha, has_disk) = match (&config.course, position % 4) {
+            (FaultMix::Unprotected, 1) => ("none", false),
+            (FaultMix::Unprotected, 2) => ("none", true),
+            (FaultMix::Unprotected, 3) => ("restart", false),
+            _ => (config.ha.as_str(), true),
+        };
+        let disk = has_disk.then(|| format!("{vm}-disk"));
+        if let Some(disk) = &disk {
+            pool.create_volume(disk, GUEST_DISK, replicas)?;
+        }
+        let cmdline = if has_disk { GUEST_CMDLINE.to_owned() } else { format!("{GUEST_CMDLINE} disk=0") };
         pool.create_vm(&VmSpec {
             name: vm,
             memory: GUEST_MEMORY,
-            disks: &[&disk],
-            cmdline: GUEST_CMDLINE,
-            ha: &config.ha,
+            disks: disk.as_deref().as_slice(),
+            cmdline: &cmdline,
+            ha,
         })?;
         if position < config.q35_vms {
-            let cmdline = format!("{GUEST_CMDLINE} tpm=1 {EMULATED_WAIT}");
+            let cmdline = format!("{cmdline} tpm=1 {EMULATED_WAIT}");
             pool.json(&["vm", "set", vm, "--machine", "q35", "--tpm", "--cmdline", &cmdline])?;
         }
         pool.start_vm(vm, None)?;
@@ -303,7 +338,7 @@ impl Faults<'_> {
         let plan = self.config.course.steps(self.config.seed, scale);
         let (_pace, ticks) = mpsc::channel();
         let mut number = 0;
-        for step in plan {
+        for (count, step) in (1..).zip(plan) {
             self.wait_quiet(step.gap_ms, &[], &ticks);
             if step.settle {
                 self.settle();
@@ -317,6 +352,37 @@ impl Faults<'_> {
                     number += 1;
                 }
                 _ => self.strike(&mut number, step, &ticks),
+            }
+            if self.config.course == FaultMix::Unprotected
+                && count % STEPS_PER_POWER_CUT == 0
+                && scale.disk == DiskKind::Volatile
+            {
+                self.cut_power_at_bad_moment(&mut number, count / STEPS_PER_POWER_CUT, lost_ms, &ticks);
+            }
+        }
+    }
+
+    /// Cuts the power during a migration or a resync, by turns.
+    fn cut_power_at_bad_moment(self, number: &mut usize, round: u64, away_ms: u64, ticks: &Receiver<()>) {
+        let alone = |fault| Step { gap_ms: 0, settle: false, fault, also: None };
+        self.settle();
+        let (moment, found) = if round.is_multiple_of(2) {
+            ("a migration", moments::during_migration(self.pool, round / 2, away_ms))
+        } else {
+            // A replica falls behind, and then catches up slowly enough to be seen.
+            self.pool.run("pool set resync-rate=1MiB").ok();
+            let victim = Victim::Host(round as usize / 2 % self.config.hosts);
+            self.strike(number, alone(Fault::KillDaemon { victim, away_ms }), ticks);
+            ("a resync", moments::during_resync(self.pool, round / 2, away_ms))
+        };
+        self.recorder.add(Seen::Note { text: format!("power cut during {moment}: {found:?}") });
+        if let Ok(fault) = found {
+            self.strike(number, alone(fault), ticks);
+        }
+        if !round.is_multiple_of(2) {
+            let is_unlimited = || Ok(self.pool.run("pool set resync-rate=unlimited").is_ok());
+            if let Err(error) = wait_for(BOOT_DEADLINE, "the pool accepts a setting", is_unlimited) {
+                self.recorder.add(Seen::Stuck { what: format!("{error:#}") });
             }
         }
     }
@@ -349,11 +415,20 @@ impl Faults<'_> {
         }
         active.sort_by_key(|(_, struck)| struck.away_ms);
         let mut passed_ms = 0;
+        let mut may_confirm = self.config.course == FaultMix::Unprotected;
         while !active.is_empty() {
-            let next_ms = active[0].1.away_ms;
+            let next_ms = active[0].1.away_ms.max(passed_ms);
             let still: Vec<&ActiveFault> = active.iter().map(|(_, struck)| struck).collect();
             self.wait_quiet(next_ms - passed_ms, &still, ticks);
             passed_ms = next_ms;
+            // The operator acts at the end of a single fault. The host that it powers off returns after that fault.
+            if let Some((struck, _)) = (std::mem::take(&mut may_confirm) && active.len() == 1)
+                .then(|| waits::confirm_dead(self.pool, self.recorder, self.vms, *number))
+                .flatten()
+            {
+                active.push((*number, struck));
+                *number += 1;
+            }
             let (own, struck) = active.remove(0);
             if let Err(error) = nemesis::undo(self.pool, self.recorder, &struck) {
                 self.recorder.add(Seen::Note { text: format!("fault {own} was not undone: {error:#}") });

@@ -187,6 +187,12 @@ impl<'a> Case<'a> {
             Step::Poolctl { run, codes } => self.poolctl(run, codes),
             Step::MigrationEnds(outcomes) => self.migration_ends(outcomes),
             Step::Runs {} => finale::wait_beating(self.pool, VM, STEP_DEADLINE).map(drop),
+            Step::Remedy {} => {
+                let struck = crate::waits::follow_remedy(self.pool, self.recorder, VM, self.number)?;
+                self.struck.extend(struck.map(|struck| (self.number, struck)));
+                self.number += 1;
+                Ok(())
+            }
             Step::Mark(role) => {
                 self.marked = Some(self.role(*role)?);
                 Ok(())

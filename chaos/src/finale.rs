@@ -77,12 +77,14 @@ pub fn wait_beating(pool: &Pool, vm: &str, deadline: Duration) -> Result<Summary
     let mut before: Option<Summary> = None;
     wait_until(deadline, &format!("vm {vm} runs and beats"), || {
         // Accept `migrating` too: on a busy machine, a VM that migrates constantly is seldom seen as `running`.
-        if !["running", "migrating"].contains(&pool.vm(vm)?["state"].as_str().unwrap_or_default()) {
+        let shown = pool.vm(vm)?;
+        if !["running", "migrating"].contains(&shown["state"].as_str().unwrap_or_default()) {
             before = None;
             return Ok(None);
         }
         let now = pool.probe(vm)?;
-        let beats = before.as_ref().is_some_and(|before| now.beat > before.beat && now.acked > before.acked);
+        let has_written = |before: &Summary| now.acked > before.acked || shown["disks"][0].is_null();
+        let beats = before.as_ref().is_some_and(|before| now.beat > before.beat && has_written(before));
         before.get_or_insert_with(|| now.clone());
         Ok(beats.then_some(now))
     })

@@ -58,6 +58,9 @@ struct Arguments {
     /// Runs everything at once on five well-filled hosts, and checks that their use of resources levels off.
     #[arg(long, conflicts_with_all = ["people", "timing", "gray", "redundant", "hours", "hosts", "vms", "q35_vms"])]
     soak: bool,
+    /// Takes HA or the disk from all guests but the first, follows the pool's remedies, and cuts the power at bad moments.
+    #[arg(long, conflicts_with_all = ["people", "timing", "gray", "redundant", "soak"])]
+    unprotected: bool,
     /// Gives each host the router of a private network, and checks that none runs twice.
     #[arg(long, conflicts_with = "people")]
     routers: bool,
@@ -276,6 +279,7 @@ fn config_of(seed: u64, duration: Duration, dir: PathBuf, arguments: &Arguments)
             (true, _) => FaultMix::Mixed,
             (_, true) => FaultMix::Gray,
             _ if arguments.redundant => FaultMix::Redundant,
+            _ if arguments.unprotected => FaultMix::Unprotected,
             _ => FaultMix::Machines,
         },
         hosts: arguments.hosts,

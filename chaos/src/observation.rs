@@ -95,6 +95,8 @@ pub enum Seen {
     FinalObjects { objects: Vec<String> },
     /// The pool reported a task's state.
     Task { id: String, kind: String, state: String },
+    /// A pool with a quorum showed these objects, and no others, as not being in their wanted state.
+    Waits { waits: Vec<Wait> },
     /// A migration ended or was refused.
     Migration { vm: String, outcome: String, blackout_ms: Option<f64>, total_ms: Option<f64> },
     /// The number of probes so far that a network's router answered, and that a second one answered too.
@@ -111,6 +113,19 @@ pub enum Seen {
     MemoryDiffers { text: String },
     /// A free-text annotation in the chaos run's timeline, meant for a human reader.
     Note { text: String },
+}
+
+/// An object that may not have reached its wanted state.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Wait {
+    pub object: String,
+    /// How far it has come. Any change is progress.
+    pub step: String,
+    /// The ID of a VM that is shown as running. It waits only while its vCPUs stand still.
+    pub running_vm: Option<u64>,
+    pub problem: String,
+    /// Whether an alert is pending or raised for it or its host.
+    pub has_alert: bool,
 }
 
 /// Something of which a pool under constant load must not use more and more.

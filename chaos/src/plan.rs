@@ -29,6 +29,8 @@ const MISTAKE_GAP_MS: u64 = 300;
 pub enum FaultMix {
     /// Failures of machines, disks and networks.
     Machines,
+    /// The same, and power failures during migrations and resyncs, for guests of which some lack HA or a disk.
+    Unprotected,
     /// Only gray faults, each kind in turn.
     Gray,
     /// Inject both infrastructure failures and operator mistakes.
@@ -45,7 +47,7 @@ impl FaultMix {
     /// Returns the steps of the fault plan for `seed`. The iterator is endless, except for [`Self::People`].
     pub fn steps(&self, seed: u64, scale: Scale) -> Box<dyn Iterator<Item = Step>> {
         match self {
-            Self::Machines => Box::new(Plan::new(seed, scale)),
+            Self::Machines | Self::Unprotected => Box::new(Plan::new(seed, scale)),
             Self::Gray => Box::new(Plan { gray_percent: 100, ..Plan::new(seed, scale) }),
             Self::Redundant => {
                 let step = move |fault| Step { gap_ms: scale.lost_ms, settle: true, fault, also: None };

@@ -16,7 +16,7 @@ const CLASSES_MS: [u64; 8] = [500, 1000, 2000, 4000, 8000, 16_000, 20_000, 40_00
 const SHOWN_MAX: usize = 10;
 
 /// The liveness invariants, which require progress in bounded time.
-const LIVENESS: [&str; 3] = ["I5", "I6", "I10"];
+const LIVENESS: [&str; 4] = ["I5", "I6", "I10", "I11"];
 
 /// The verdict of a run, ordered from worst to best.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]

@@ -250,6 +250,8 @@ pub enum Step {
     MigrationEnds(Vec<String>),
     /// Waits until the VM runs and its guest sends heartbeats.
     Runs {},
+    /// Waits until the VM shows a problem and an alert, and follows the remedy. A host that must be off is powered off.
+    Remedy {},
     /// Waits until every replica of the volume is in sync.
     InSync {},
     /// Remembers the selected host, so that later scenario steps can refer to it by the role `marked`.

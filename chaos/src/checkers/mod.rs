@@ -3,6 +3,7 @@
 pub mod blocks;
 pub mod growth;
 pub mod i10_availability;
+pub mod i11_no_silent_waits;
 pub mod i1_single_copy;
 pub mod i2_epoch_fence;
 pub mod i3_linearizable;
@@ -24,7 +25,7 @@ use crate::observation::Observation;
 /// A violation of an invariant.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Violation {
-    /// The violated invariant, `I1` to `I10`.
+    /// The violated invariant, `I1` to `I11`.
     pub invariant: String,
     /// Time of the observation, in milliseconds since the start of the run.
     pub at_ms: u64,
@@ -42,7 +43,7 @@ impl Violation {
 pub type Checker = fn(&[Observation]) -> Vec<Violation>;
 
 /// All invariant checkers that run on a timeline.
-pub const ALL: [Checker; 13] = [
+pub const ALL: [Checker; 14] = [
     blocks::check,
     growth::check,
     i1_single_copy::check,
@@ -55,6 +56,7 @@ pub const ALL: [Checker; 13] = [
     i8_refusals::check,
     i9_model::check,
     i10_availability::check,
+    i11_no_silent_waits::check,
     routers::check,
 ];
 

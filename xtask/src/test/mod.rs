@@ -150,7 +150,7 @@ static STEPS: &[Step] = &[
     Step::new("dependencies", "licences and sources of the libraries", dependencies)
         .tools(&["cargo-deny"])
         .full(),
-    Step::new("models", "model checking of the lease, in-sync and switchover rules", || {
+    Step::new("models", "model checking of the fencing, in-sync and migration rules", || {
         build::run(&mut Command::new(workspace_dir().join("tests/models/check")))
     })
     .tools(&["spin"])
@@ -308,6 +308,9 @@ static STEPS: &[Step] = &[
         long_chaos("--redundant --routers --vms 1 --q35-vms 1 --minutes 10")
     })
     .lane(Lane::Campaigns),
+    release_step("long-chaos-unprotected", "a campaign with guests that lack HA or a disk", || {
+        long_chaos("--unprotected --routers --vms 4 --q35-vms 2 --minutes 10")
+    }),
     release_step("long-scenarios", "all chaos scenarios", || long_chaos("scenario all")),
     release_step("long-chaos-q35", "a campaign with VMs of both machines", || {
         long_chaos("--q35-vms 1 --minutes 10")
@@ -444,9 +447,15 @@ fn long_q35(filters: &[&str]) -> Result<()> {
 
 /// Runs the long simulations. They play thousands of histories, so they are built optimised, including `pool-state`.
 fn long_simulations() -> Result<()> {
-    let mut test = Profile::Release.cargo("test");
-    test.args(["--config", "profile.release.package.pool-state.opt-level=3"]);
-    build::run(test.args(["-p", "sim", "--", "--ignored", "--nocapture"]))
+    let test = |arguments: &str| {
+        let mut test = Profile::Release.cargo("test");
+        test.args(["--config", "profile.release.package.pool-state.opt-level=3", "-p", "sim"]);
+        test.args(arguments.split(' ')).arg("--nocapture");
+        test
+    };
+    build::run(&mut test("-- --ignored"))?;
+    let control_plane = "-p pool-state --test simulation -- every_history";
+    build::run(test(control_plane).env("SIM_SEEDS", "2000"))
 }
 
 /// Prepares this machine for testing and runs the test steps that the options select.
