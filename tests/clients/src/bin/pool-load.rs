@@ -1,11 +1,13 @@
 //! `pool-load`: API load generator for `cargo xtask bench control`. Prints one JSON object.
 //!
 //! `pool-load CONFIG commits COUNT` makes sequential state changes. `storm VMS CLIENTS` creates VMs from concurrent
-//! clients, spread over all hosts. `list ROUNDS` lists all VMs repeatedly.
+//! clients, spread over all hosts. `list ROUNDS` lists all VMs repeatedly. `calls METHOD FILE CLIENTS` sends each line of a
+//! file to the leader, as the JSON request of a method such as `VmService/Create`.
 
 #![expect(clippy::print_stdout, reason = "the result goes to whoever runs the bench")]
 
 use anyhow::{Context, Result, bail};
+use prost_reflect::{DescriptorPool, DynamicMessage};
 use proto::v1::{
     CreateVmRequest, ListHostsRequest, ListVmsRequest, RequestMeta, SetHostLabelsRequest,
     host_service_client::HostServiceClient, vm_service_client::VmServiceClient,
@@ -14,8 +16,9 @@ use serde_json::{Value, json};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
-use test_clients::api::connect;
-use tonic::transport::Channel;
+use test_clients::api::{JsonCodec, connect};
+use tokio::task::JoinSet;
+use tonic::{Request, client::Grpc, transport::Channel};
 
 /// Memory size of each VM created by `storm`. It is small so that small hosts suffice; the VMs are never started.
 const VM_MEMORY_BYTES: u64 = 16 << 20;
@@ -31,7 +34,12 @@ async fn main() -> Result<()> {
             storm(connect(config).await?, number(vms)?, number(clients)?).await?
         }
         [config, "list", rounds] => list(connect(config).await?, number(rounds)?).await?,
-        _ => bail!("usage: pool-load CONFIG commits COUNT | storm VMS CLIENTS | list ROUNDS"),
+        [config, "calls", method, file, clients] => {
+            calls(connect(config).await?.swap_remove(0), method, file, number(clients)?).await?
+        }
+        _ => bail!(
+            "usage: pool-load CONFIG commits COUNT | storm VMS CLIENTS | list ROUNDS | calls METHOD FILE CLIENTS"
+        ),
     };
     println!("{result}");
     Ok(())
@@ -118,4 +126,30 @@ async fn list(hosts: Vec<Channel>, rounds: usize) -> Result<Value> {
         taken.push(start.elapsed());
     }
     Ok(json!({ "vms": vms, "each": quantiles(taken) }))
+}
+
+/// Sends the changes in a file, with as many under way as there are clients.
+async fn calls(leader: Channel, name: &str, file: &str, clients: usize) -> Result<Value> {
+    let (service, method) = name.split_once('/').context("write SERVICE/METHOD")?;
+    let service =
+        DescriptorPool::decode(proto::DESCRIPTORS)?.get_service_by_name(&format!("pool.v1.{service}"));
+    let method = service.and_then(|it| it.methods().find(|it| it.name() == method));
+    let method = method.with_context(|| format!("there is no method {name}"))?;
+    let (mut running, start) = (JoinSet::<Result<()>>::new(), Instant::now());
+    for line in std::fs::read_to_string(file)?.lines() {
+        if running.len() == clients {
+            running.join_next().await.context("a call runs")???;
+        }
+        let mut request: Value = serde_json::from_str(line)?;
+        request["meta"] = json!({ "request_id": meta().unwrap_or_default().request_id });
+        let request = Request::new(DynamicMessage::deserialize(method.input(), request)?);
+        let (mut client, codec) = (Grpc::new(leader.clone()), JsonCodec(method.output()));
+        let path = format!("/pool.v1.{name}").parse()?;
+        running.spawn(async move {
+            client.ready().await?;
+            Ok(client.unary(request, path, codec).await.map(drop)?)
+        });
+    }
+    running.join_all().await.into_iter().collect::<Result<()>>()?;
+    Ok(json!({ "seconds": start.elapsed().as_secs_f64() }))
 }

@@ -3,15 +3,18 @@
 //! The benchmark runs optimised daemons that share one disk. A durable write to that disk is the
 //! lower bound for a Raft commit. It is measured in the same run, and commit latency is shown as a multiple of it.
 
+mod growth;
+mod limits;
+mod networks;
 mod stress;
 
 use super::storage::servers::cpu_of;
 use crate::bench::Environment;
 use crate::{build, machine};
 use ::tests::vms::PROBE_LIGHT;
-use ::tests::{Host, Pool, VmSpec, output, wait_until};
+use ::tests::{Host, Pool, PoolBuilder, VmSpec, output, pool::Timing, wait_until};
 use anyhow::{Context, Result, ensure};
-use clap::Args;
+use clap::{Args, ValueEnum};
 use comfy_table::{Table, presets};
 use serde_json::Value;
 use std::fs::{self, File};
@@ -34,7 +37,7 @@ const SETTLE: Duration = Duration::from_secs(10);
 const IDLE: Duration = Duration::from_secs(30);
 
 /// Timeout for one run of the load generator.
-pub const LOAD_DEADLINE: Duration = Duration::from_secs(180);
+pub const LOAD_DEADLINE: Duration = Duration::from_secs(900);
 
 /// Options of the control plane benchmark.
 #[derive(Debug, Args)]
@@ -57,11 +60,22 @@ pub struct Options {
     /// Measures only the CPU use of idle daemons
     #[arg(long)]
     idle: bool,
+    /// Measures instead how costs grow up to the manual's limits, for these objects
+    #[arg(long, value_enum, value_delimiter = ',', conflicts_with_all = ["idle", "lists"])]
+    growth: Vec<Objects>,
+}
+
+#[derive(Debug, Clone, Copy, ValueEnum)]
+enum Objects {
+    Vms,
+    Networks,
+    Hosts,
+    Volumes,
 }
 
 /// A benchmark result and its optional upper or lower bound.
 struct Measurement {
-    what: &'static str,
+    what: String,
     measured: f64,
     unit: &'static str,
     aim: Option<Aim>,
@@ -73,12 +87,12 @@ enum Aim {
 }
 
 impl Measurement {
-    fn most(what: &'static str, measured: f64, unit: &'static str, most: f64) -> Self {
-        Self { what, measured, unit, aim: Some(Aim::AtMost(most)) }
+    fn most(what: impl Into<String>, measured: f64, unit: &'static str, most: f64) -> Self {
+        Self { what: what.into(), measured, unit, aim: Some(Aim::AtMost(most)) }
     }
 
-    fn shown(what: &'static str, measured: f64, unit: &'static str) -> Self {
-        Self { what, measured, unit, aim: None }
+    fn shown(what: impl Into<String>, measured: f64, unit: &'static str) -> Self {
+        Self { what: what.into(), measured, unit, aim: None }
     }
 
     /// Returns the result as a ratio to its goal, if it has one. A ratio below 1 meets the goal.
@@ -100,13 +114,32 @@ struct Bench {
 
 /// Runs the control plane benchmark and prints a table of results.
 pub fn run(options: &Options, environment: &Environment) -> Result<()> {
-    machine::prepare_run()?;
+    // The guests of the growth measurements only pause, so they may be emulated.
+    if options.growth.is_empty() { machine::prepare_run() } else { machine::prepare_emulation() }?;
     let load = build::load_program(environment.profile())?;
-    let pool = environment.pool()?.hosts(1).start()?;
-    let mut bench = Bench { pool, load, vms: options.vms, figures: Vec::new() };
-    bench.joins()?;
-    bench.measure(options)?;
-    bench.print();
+    let start = |builder: PoolBuilder| -> Result<Bench> {
+        Ok(Bench { pool: builder.start()?, load: load.clone(), vms: options.vms, figures: Vec::new() })
+    };
+    if options.growth.is_empty() {
+        let mut bench = start(environment.pool()?.hosts(1))?;
+        bench.joins()?;
+        bench.measure(options)?;
+        bench.print();
+    }
+    for objects in &options.growth {
+        let builder = environment.pool()?.timing(Timing::Default);
+        let (builder, measure): (_, fn(&mut Bench) -> Result<()>) = match objects {
+            Objects::Vms => (builder.emulated_without_kvm().vm_memory_bytes(8 << 30), Bench::grow_vms),
+            Objects::Networks => (builder.hosts(1), Bench::grow_networks),
+            Objects::Hosts => (builder, Bench::grow_hosts),
+            Objects::Volumes => (builder, Bench::grow_volumes),
+        };
+        let mut bench = start(builder)?;
+        // The rows before a failure took minutes, and show where it began.
+        let result = measure(&mut bench);
+        bench.print();
+        result?;
+    }
     Ok(())
 }
 
@@ -173,24 +206,16 @@ impl Bench {
 
     /// Measures the CPU use of daemons without VMs, volumes or clients. The leader's is the highest.
     fn idle(&mut self) -> Result<()> {
-        // The two sleeps in this function are fixed settling and measurement periods, not waits for a condition.
+        // The two pauses in this function are fixed settling and measurement periods, not waits for a condition.
         std::thread::sleep(SETTLE);
-        let used = |host: &Host| {
-            let daemon = host.daemon().with_context(|| format!("poold is not running on {}", host.name()))?;
-            cpu_of(daemon.pid)
-        };
-        let before = self.pool.hosts().iter().map(used).collect::<Result<Vec<_>>>()?;
-        let start = Instant::now();
-        std::thread::sleep(IDLE);
-        let after = self.pool.hosts().iter().map(used).collect::<Result<Vec<_>>>()?;
-        let seconds = start.elapsed().as_secs_f64();
-        let mut highest = 0.0_f64;
-        for ((host, before), after) in self.pool.hosts().iter().zip(before).zip(after) {
-            let percent = after.saturating_sub(before).as_secs_f64() / seconds * 100.0;
+        let used = cpu_ms(&self.daemons()?, || rest(IDLE))?;
+        let mut most = 0.0_f64;
+        for (host, ms) in self.pool.hosts().iter().zip(used) {
+            let percent = ms / IDLE.as_secs_f64() / 10.0;
             println!("the idle daemon on {} uses {percent:.2} % of a core", host.name());
-            highest = highest.max(percent);
+            most = most.max(percent);
         }
-        self.figures.push(Measurement::most("idle daemon CPU use, share of a core", highest, "%", 0.3));
+        self.figures.push(Measurement::most("idle daemon CPU use, share of a core", most, "%", 0.3));
         Ok(())
     }
 
@@ -215,7 +240,12 @@ impl Bench {
         let measured = self.load(&["storm", &self.vms.to_string(), &clients.to_string()])?;
         let per_s = number(&measured, "per_s")?;
         let (what, unit) = ("commits per second, concurrent VM creation", "/s");
-        self.figures.push(Measurement { what, measured: per_s, unit, aim: Some(Aim::AtLeast(500.0)) });
+        self.figures.push(Measurement {
+            what: what.to_owned(),
+            measured: per_s,
+            unit,
+            aim: Some(Aim::AtLeast(500.0)),
+        });
         self.figures.push(Measurement::shown("… latency, p99", number(&measured["each"], "p99_ms")?, "ms"));
         Ok(())
     }
@@ -243,17 +273,36 @@ impl Bench {
         Ok(())
     }
 
-    fn memory(&mut self) -> Result<()> {
+    /// Returns the highest value of a field in the daemons' `/proc/PID/status`.
+    fn memory_mib(&self, field: &str) -> Result<f64> {
         let mut most = 0;
-        for host in self.pool.hosts() {
-            let daemon = host.daemon().with_context(|| format!("poold is not running on {}", host.name()))?;
-            let status = fs::read_to_string(format!("/proc/{}/status", daemon.pid))?;
-            let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"));
-            let kib: u64 =
-                line.and_then(|line| line.split_whitespace().next()?.parse().ok()).context("VmRSS")?;
+        for pid in self.daemons()? {
+            let status = fs::read_to_string(format!("/proc/{pid}/status"))?;
+            let line = status.lines().find_map(|line| line.strip_prefix(field));
+            let kib: u64 = line
+                .and_then(|line| line.split_whitespace().next()?.parse().ok())
+                .context("no such field")?;
             most = most.max(kib);
         }
-        let mib = most as f64 / 1024.0;
+        Ok(most as f64 / 1024.0)
+    }
+
+    fn daemons(&self) -> Result<Vec<i32>> {
+        let pid = |host: &Host| {
+            Ok(host.daemon().with_context(|| format!("poold is not running on {}", host.name()))?.pid)
+        };
+        self.pool.hosts().iter().map(pid).collect()
+    }
+
+    /// Sends a change for each request, from `clients` concurrent clients.
+    fn calls(&self, method: &str, requests: impl Iterator<Item = Value>, clients: usize) -> Result<()> {
+        let file = self.pool.dir().join("requests.jsonl");
+        fs::write(&file, requests.map(|request| format!("{request}\n")).collect::<String>())?;
+        self.load(&["calls", method, &file.to_string_lossy(), &clients.to_string()]).map(drop)
+    }
+
+    fn memory(&mut self) -> Result<()> {
+        let mib = self.memory_mib("VmRSS:")?;
         self.figures.push(Measurement::most("memory use of poold", mib, "MiB", self.scaled(200.0)));
         Ok(())
     }
@@ -299,7 +348,7 @@ impl Bench {
             };
             let ratio = figure.ratio().map(|ratio| format!("{ratio:.2}")).unwrap_or_default();
             table.add_row([
-                figure.what.to_owned(),
+                figure.what.clone(),
                 format!("{:.2} {}", figure.measured, figure.unit),
                 aim,
                 ratio,
@@ -307,6 +356,23 @@ impl Bench {
         }
         println!("{table}\na ratio below 1.00 meets the goal");
     }
+}
+
+/// Returns the CPU time of each process during `work`.
+fn cpu_ms(pids: &[i32], work: impl FnOnce() -> Result<()>) -> Result<Vec<f64>> {
+    let before = pids.iter().map(|pid| cpu_of(*pid)).collect::<Result<Vec<_>>>()?;
+    work()?;
+    pids.iter().zip(before).map(|(pid, before)| Ok((cpu_of(*pid)? - before).as_secs_f64() * 1000.0)).collect()
+}
+
+fn highest(values: impl IntoIterator<Item = f64>) -> f64 {
+    values.into_iter().fold(0.0, f64::max)
+}
+
+/// Lets a period of measurement pass, as the work of [`cpu_ms`].
+fn rest(time: Duration) -> Result<()> {
+    std::thread::sleep(time);
+    Ok(())
 }
 
 fn number(value: &Value, key: &str) -> Result<f64> {
@@ -336,7 +402,7 @@ mod tests {
 
     #[test]
     fn below_one_is_good_whichever_way_the_aim_points() {
-        let ratio = |measured, aim| Measurement { what: "", measured, unit: "", aim }.ratio();
+        let ratio = |measured, aim| Measurement { what: String::new(), measured, unit: "", aim }.ratio();
         assert_eq!(ratio(10.0, Some(Aim::AtMost(20.0))), Some(0.5));
         assert_eq!(ratio(1000.0, Some(Aim::AtLeast(500.0))), Some(0.5));
         assert_eq!(ratio(250.0, Some(Aim::AtLeast(500.0))), Some(2.0));
