@@ -1,6 +1,6 @@
 //! Explains what a VM waits for while a host is silent, down or stuck, and what ends the wait.
 
-use crate::state::{Desired, HaPolicy, Host, PoolState, ProcessFault, Vm};
+use crate::state::{Desired, HaPolicy, Host, PoolState, ProcessFault, Vm, VmState};
 
 /// Returns the cause and remedy if a VM can't reach its wanted state because of a host that does not respond.
 pub(super) fn wait(state: &PoolState, vm: &Vm) -> Option<String> {
@@ -19,8 +19,12 @@ pub(super) fn wait(state: &PoolState, vm: &Vm) -> Option<String> {
         });
     }
     if let Some(lease) = state.guest_lease(vm) {
-        let is_ending = lease.is_revoked || vm.desired == Desired::Stopped;
-        return is_ending.then(|| format!("it ends on host {name} when its lease has expired"));
+        if lease.is_revoked || vm.desired == Desired::Stopped {
+            return Some(format!("it ends on host {name} when its lease has expired"));
+        }
+        // Only the daemon can report the end of a start or migration.
+        let is_settled = matches!(state.vm_state(vm), VmState::Running | VmState::Paused);
+        return unmanaged(state, vm, host).filter(|_| !is_settled);
     }
     let needs_no_lease = vm.is_lease_exempt() || state.unfenced.contains(&host.id);
     if needs_no_lease && state.unmanaged_vms(host.id).next().is_some() {

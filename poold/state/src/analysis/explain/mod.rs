@@ -174,7 +174,9 @@ fn reasons(state: &PoolState, vm: &Vm) -> Vec<String> {
         }
         None if vm.desired == Desired::Stopped => reasons.push("it is stopped".to_owned()),
         None => reasons.push("it has no host".to_owned()),
-        Some(host) if host.state == HostState::Lost => reasons.extend(hosts::unmanaged(state, vm, host)),
+        Some(host) if host.state == HostState::Lost => {
+            reasons.extend(hosts::unmanaged(state, vm, host).filter(|text| !reasons.contains(text)));
+        }
         Some(_) if state.is_stranded(vm) => reasons.extend(stranded(state, vm)),
         Some(host) => reasons.push(match vm.start_cause {
             StartCause::Operator => {
