@@ -5,7 +5,7 @@ use crate::state::{PoolState, Unfenced};
 use std::collections::BTreeMap;
 use types::{HostId, NetworkId, VmId};
 
-/// What a configured VM process has last said about its lease.
+/// The lease fields of a configured VM process's latest status.
 #[derive(Debug, Clone, Copy)]
 pub struct ProcessLease {
     /// The revision as of which the process depends on the lease; `None` if its release always does.
@@ -13,7 +13,7 @@ pub struct ProcessLease {
     pub deadline_ns: u64,
 }
 
-/// What a host knows about everything that may outlive its lease.
+/// The fencing status of a host's VM processes and routers.
 #[derive(Debug, Clone)]
 pub struct FencingView {
     /// The end of the host's lease.

@@ -47,8 +47,9 @@ pub struct Process {
     pub fencing: Fencing,
     /// The times at which the process has stopped, and at which it goes on if faults are still being repaired.
     pub hang: Option<Range<u64>>,
-    /// What a post-copy guest lacks, and whether its source has that.
+    /// On the target of a post-copy migration, the memory pages that have not arrived.
     pub missing: Option<MissingPages>,
+    /// Whether this process is a post-copy source that still holds those pages.
     pub has_missing_pages: bool,
 }
 
