@@ -61,12 +61,14 @@ fn read(pool: &Pool, watched: &[String]) -> Result<Vec<Wait>> {
         let replicas = || volume["replicas"].as_array().into_iter().flatten();
         let steps =
             replicas().map(|it| format!("{} {} {}", it["host"], it["state"], it["sync"]["copied_bytes"]));
-        let explained = pool.poolctl(&["volume", "health", name])?;
+        let explained = pool.json(&["volume", "explain", name])?;
+        // A volume that has become healthy since the list was read has no reasons, and only this one recording.
+        let has_way_out = !text(&explained["next"]).is_empty() || !text(&explained["remedies"][0]).is_empty();
         let object = format!("volume {name}");
         waits.push(Wait {
             step: format!("{} with {}", volume["id"], Vec::from_iter(steps).join(", ")),
             running_vm: None,
-            problem: explained.stdout,
+            problem: if has_way_out { text(&explained["reasons"][0]).to_owned() } else { String::new() },
             has_alert: has_alert(&object, &Vec::from_iter(replicas().map(|it| &it["host"]))),
             object,
         });
