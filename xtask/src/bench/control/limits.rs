@@ -1,7 +1,7 @@
 //! Takes a pool to its limits of hosts and volumes, and measures its costs at a tenth of each limit and at the limit.
 
 use super::growth::extra_cpu_ms;
-use super::{Bench, Measurement, SETTLE, cpu_ms, highest, rest};
+use super::{Bench, Measurement, SETTLE, core_percent, cpu_ms, highest, rest};
 use anyhow::{Context as _, Result};
 use serde_json::json;
 use std::time::{Duration, Instant};
@@ -85,7 +85,7 @@ impl Bench {
         self.figures.extend([
             Measurement::shown(
                 format!("{what}: busiest idle daemon, share of a core"),
-                idle_ms / PERIOD.as_secs_f64() / 10.0,
+                core_percent(idle_ms, PERIOD),
                 "%",
             ),
             Measurement::shown("… a change on the leader", leader_ms / CHANGES as f64, "ms"),

@@ -211,7 +211,7 @@ impl Bench {
         let used = cpu_ms(&self.daemons()?, || rest(IDLE))?;
         let mut most = 0.0_f64;
         for (host, ms) in self.pool.hosts().iter().zip(used) {
-            let percent = ms / IDLE.as_secs_f64() / 10.0;
+            let percent = core_percent(ms, IDLE);
             println!("the idle daemon on {} uses {percent:.2} % of a core", host.name());
             most = most.max(percent);
         }
@@ -363,6 +363,11 @@ fn cpu_ms(pids: &[i32], work: impl FnOnce() -> Result<()>) -> Result<Vec<f64>> {
     let before = pids.iter().map(|pid| cpu_of(*pid)).collect::<Result<Vec<_>>>()?;
     work()?;
     pids.iter().zip(before).map(|(pid, before)| Ok((cpu_of(*pid)? - before).as_secs_f64() * 1000.0)).collect()
+}
+
+/// Returns the share of a core, in per cent, that `cpu_ms` within `period` amount to.
+fn core_percent(cpu_ms: f64, period: Duration) -> f64 {
+    cpu_ms / period.as_secs_f64() / 10.0
 }
 
 fn highest(values: impl IntoIterator<Item = f64>) -> f64 {

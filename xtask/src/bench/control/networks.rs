@@ -1,6 +1,6 @@
 //! Measures what idle private networks cost a host.
 
-use super::{Bench, IDLE, Measurement, SETTLE, highest, rest};
+use super::{Bench, IDLE, Measurement, SETTLE, core_percent, highest, rest};
 use ::tests::wait::wait_for;
 use anyhow::{Context as _, Result};
 use std::ops::Range;
@@ -66,12 +66,7 @@ impl Bench {
         rest(time)?;
         let most_ms = highest(used_ms()?.into_iter().zip(before).map(|(after, before)| after - before));
         self.figures.extend([
-            Measurement::most(
-                format!("{what}, share of a core"),
-                most_ms / time.as_secs_f64() / 10.0,
-                "%",
-                5.0,
-            ),
+            Measurement::most(format!("{what}, share of a core"), core_percent(most_ms, time), "%", 5.0),
             Measurement::most("… peak memory of poold", self.memory_mib("VmHWM:")?, "MiB", 150.0),
         ]);
         Ok(())
