@@ -4,6 +4,7 @@ use crate::labels::Selector;
 use crate::limits::is_valid_name;
 use crate::traffic::{Direction, IpPrefix, Service, SyntaxError};
 use serde::{Deserialize, Serialize};
+use std::{net::IpAddr, sync::Arc};
 
 /// The other end of the connections that a rule allows.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -76,10 +77,44 @@ impl std::fmt::Display for FirewallRule {
     }
 }
 
+/// A set of addresses, which may be those of thousands of VMs. Clones share their memory.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct AddressSet(Arc<[IpPrefix]>);
+
+impl AddressSet {
+    /// Returns the set as disjoint prefixes, in ascending order.
+    #[must_use]
+    pub fn prefixes(&self) -> &[IpPrefix] {
+        &self.0
+    }
+
+    #[must_use]
+    pub fn contains(&self, address: IpAddr) -> bool {
+        let below = &self.0[..self.0.partition_point(|prefix| prefix.address() <= address)];
+        below.last().is_some_and(|prefix| prefix.contains(address))
+    }
+
+    /// Returns the set of all IPv4 and IPv6 addresses.
+    #[must_use]
+    pub fn everything() -> Self {
+        let zeros = [IpAddr::from([0_u8; 4]), IpAddr::from([0_u8; 16])];
+        Vec::from_iter(zeros.into_iter().filter_map(|zero| IpPrefix::new(zero, 0))).into()
+    }
+}
+
+impl From<Vec<IpPrefix>> for AddressSet {
+    fn from(mut prefixes: Vec<IpPrefix>) -> Self {
+        // Of two prefixes that overlap, one contains the other and sorts before it.
+        prefixes.sort_unstable();
+        prefixes.dedup_by(|inner, outer| outer.overlaps(*inner));
+        Self(prefixes.into())
+    }
+}
+
 /// The services that a NIC allows with one set of addresses. A firewall policy is a list of these, and drops all else.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct PeerGroup {
-    pub prefixes: Vec<IpPrefix>,
+    pub addresses: AddressSet,
     pub inbound: Vec<Service>,
     pub outbound: Vec<Service>,
 }
@@ -87,6 +122,23 @@ pub struct PeerGroup {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_address_set_contains_exactly_the_addresses_of_its_prefixes() {
+        let all = ["10.0.1.1", "fd00::/64", "10.0.0.0/25", "0.0.0.0/0", "10.0.0.0", "10.0.0.0/8", "::/0"];
+        let all = all.map(|text| text.parse::<IpPrefix>().unwrap());
+        let probes =
+            ["9.0.0.1", "10.0.0.0", "10.0.0.127", "10.0.0.128", "10.0.1.1", "11.0.0.0", "::1", "fd00::1"];
+        for subset in 0..1 << all.len() {
+            let prefixes =
+                Vec::from_iter((0..all.len()).filter(|bit| subset >> bit & 1 == 1).map(|bit| all[bit]));
+            let set = AddressSet::from(prefixes.clone());
+            for address in probes.map(|text| text.parse::<IpAddr>().unwrap()) {
+                let expected = prefixes.iter().any(|prefix| prefix.contains(address));
+                assert_eq!(set.contains(address), expected, "{address} in {prefixes:?}");
+            }
+        }
+    }
 
     #[test]
     fn rules_round_trip_and_ambiguous_ones_are_rejected() {

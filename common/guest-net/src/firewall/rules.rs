@@ -1,28 +1,21 @@
 //! Matches flows against the rules.
 
 use super::packet::Flow;
-use std::{net::IpAddr, ops::RangeInclusive};
-use types::firewall::PeerGroup;
-use types::traffic::{Direction, IpPrefix, Service};
+use types::firewall::{AddressSet, PeerGroup};
+use types::traffic::{Direction, Service};
 
 #[derive(Debug, Default)]
 pub struct Rules {
-    /// For each [`Direction`], the services with their index in `peers`. Those with ports come first.
-    services: [Vec<(Service, usize)>; 2],
-    /// Sorted, disjoint address ranges.
-    peers: Vec<Vec<RangeInclusive<IpAddr>>>,
+    /// For each [`Direction`], the services with their peers. Those with ports come first.
+    services: [Vec<(Service, AddressSet)>; 2],
 }
 
 impl Rules {
     pub fn new(groups: &[PeerGroup]) -> Self {
         let mut rules = Self::default();
-        for (index, group) in groups.iter().enumerate() {
-            let mut prefixes = group.prefixes.clone();
-            prefixes.sort_unstable();
-            prefixes.dedup_by(|inner, outer| outer.overlaps(*inner));
-            rules.peers.push(prefixes.into_iter().map(IpPrefix::range).collect());
+        for group in groups {
             for (all, own) in rules.services.iter_mut().zip([&group.inbound, &group.outbound]) {
-                all.extend(own.iter().map(|service| (*service, index)));
+                all.extend(own.iter().map(|service| (*service, group.addresses.clone())));
             }
         }
         rules.services.iter_mut().for_each(|all| all.sort_by_key(|(service, _)| service.ports.is_none()));
@@ -32,15 +25,10 @@ impl Rules {
     /// Returns the service of a rule that allows the flow.
     pub fn find(&self, flow: Flow) -> Option<Service> {
         let peer = if flow.direction == Direction::In { flow.source } else { flow.destination };
-        let has_peer = |ranges: &[RangeInclusive<IpAddr>]| {
-            ranges
-                .get(ranges.partition_point(|range| *range.end() < peer))
-                .is_some_and(|range| *range.start() <= peer)
-        };
         let mut rules = self.services[flow.direction as usize].iter();
         rules
-            .find(|(service, group)| {
-                service.matches(flow.protocol, flow.destination_port) && has_peer(&self.peers[*group])
+            .find(|(service, peers)| {
+                service.matches(flow.protocol, flow.destination_port) && peers.contains(peer)
             })
             .map(|rule| rule.0)
     }
@@ -51,9 +39,8 @@ impl Rules {
 
     /// Returns whether a rule allows all protocols with all addresses.
     pub fn allows_everything(&self, direction: Direction) -> bool {
-        let all = [[0_u8; 4].into()..=[u8::MAX; 4].into(), IpAddr::from([0_u8; 16])..=[u8::MAX; 16].into()];
         self.services[direction as usize]
             .iter()
-            .any(|(service, group)| service.protocol.is_none() && self.peers[*group] == all)
+            .any(|(service, peers)| service.protocol.is_none() && *peers == AddressSet::everything())
     }
 }

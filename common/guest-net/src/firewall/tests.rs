@@ -56,7 +56,7 @@ fn frame(flow: Flow, flags: u8) -> Vec<u8> {
 fn group(prefixes: &[&str], inbound: &[&str], outbound: &[&str]) -> PeerGroup {
     let services = |texts: &[&str]| texts.iter().map(|it| it.parse().unwrap()).collect();
     PeerGroup {
-        prefixes: prefixes.iter().map(|it| it.parse().unwrap()).collect(),
+        addresses: Vec::from_iter(prefixes.iter().map(|it| it.parse().unwrap())).into(),
         inbound: services(inbound),
         outbound: services(outbound),
     }
@@ -85,7 +85,7 @@ fn model_allows(groups: &[PeerGroup], flow: Flow) -> bool {
         } else {
             (&group.outbound, flow.destination)
         };
-        group.prefixes.iter().any(|it| it.contains(peer))
+        group.addresses.prefixes().iter().any(|it| it.contains(peer))
             && services.iter().any(|it| it.matches(flow.protocol, flow.destination_port))
     })
 }

@@ -4,8 +4,8 @@ use ipnet::IpNet;
 use pool_state::PoolState;
 use pool_state::state::{NicSpec, RuleSet, Vm};
 use prost::Message as _;
-use proto::firewall::{Peer, PeerGroup};
-use proto::traffic::{Direction, IpPrefix, format_all};
+use proto::firewall::{AddressSet, Peer, PeerGroup};
+use proto::traffic::{Direction, format_all};
 use proto::{NetworkId, labels::Labels, limits::GRPC_MESSAGE_BYTES_MAX, nic::NicOptions, v1};
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
@@ -48,7 +48,7 @@ type FirewallKey = (Vec<String>, bool, NetworkId, usize);
 pub struct Firewalls {
     state: Option<PoolState>,
     /// The addresses of each peer, by the owner of its rule set and the network.
-    peers: BTreeMap<(Labels, NetworkId, String), (Peer, Vec<IpPrefix>)>,
+    peers: BTreeMap<(Labels, NetworkId, String), (Peer, AddressSet)>,
     encoded: BTreeMap<FirewallKey, (Arc<[v1::PeerGroup]>, bool)>,
 }
 
@@ -90,8 +90,11 @@ impl Firewalls {
 /// Returns the groups, and whether they are complete.
 fn encode(groups: Vec<PeerGroup>, bytes_max: usize) -> (Vec<v1::PeerGroup>, bool) {
     let mut by_addresses = BTreeMap::<Vec<IpNet>, v1::PeerGroup>::new();
-    for PeerGroup { prefixes, inbound, outbound } in groups {
-        let nets = prefixes.iter().filter_map(|prefix| IpNet::new(prefix.address(), prefix.length()).ok());
+    for PeerGroup { addresses, inbound, outbound } in groups {
+        let nets = addresses
+            .prefixes()
+            .iter()
+            .filter_map(|prefix| IpNet::new(prefix.address(), prefix.length()).ok());
         let group = by_addresses.entry(IpNet::aggregate(&nets.collect())).or_default();
         group.inbound.extend(format_all(inbound));
         group.outbound.extend(format_all(outbound));
@@ -124,8 +127,12 @@ mod tests {
 
     /// Returns a group that allows a TCP port from the given addresses within 10.0.0.0/8.
     fn group(port: u32, hosts: impl Iterator<Item = u32>) -> PeerGroup {
-        let prefixes = hosts.map(|host| Ipv4Addr::from_bits((10 << 24) + host).into()).collect();
-        PeerGroup { prefixes, inbound: vec![format!("tcp/{port}").parse().unwrap()], outbound: Vec::new() }
+        let prefixes = Vec::from_iter(hosts.map(|host| Ipv4Addr::from_bits((10 << 24) + host).into()));
+        PeerGroup {
+            addresses: prefixes.into(),
+            inbound: vec![format!("tcp/{port}").parse().unwrap()],
+            outbound: Vec::new(),
+        }
     }
 
     #[test]

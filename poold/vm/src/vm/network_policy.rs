@@ -12,11 +12,10 @@ impl Vm {
         let policies =
             request.nics.iter().map(|(mac, message)| Ok((mac, message, nics::policy(message, &known)?)));
         let policies = policies.collect::<Result<Vec<_>, Refusal>>()?;
-        let mut older = std::mem::take(&mut *known);
+        known.clear();
         for (mac, message, policy) in policies {
             for (sent, group) in message.firewall.iter().zip(&policy.firewall) {
-                let prefixes = older.remove(&sent.digest).unwrap_or_else(|| group.prefixes.clone());
-                known.insert(sent.digest.clone(), prefixes);
+                known.insert(sent.digest.clone(), group.addresses.clone());
             }
             if let Some(nic) = self.spec.nics.iter().find(|nic| nic.mac.to_string() == *mac) {
                 nic.filter.set_policy(policy);

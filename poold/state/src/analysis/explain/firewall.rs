@@ -150,6 +150,7 @@ impl Query<'_> {
                 && rule.service.matches(self.protocol, self.port)
                 && state
                     .peer_prefixes(set, &rule.peer, network)
+                    .prefixes()
                     .iter()
                     .any(|it| peer.map_or(it.length() == 0, |ip| it.contains(ip)))
         });

@@ -4,14 +4,9 @@ use crate::{
     scope::covers,
     state::{NicSpec, PoolState, RuleSet, Vm},
 };
-use std::net::IpAddr;
-use types::firewall::{FirewallRule, Peer, PeerGroup};
+use types::firewall::{AddressSet, FirewallRule, Peer, PeerGroup};
 use types::traffic::{Direction, IpPrefix, Service};
 use types::{NetworkId, labels::Labels, nic::NicOptions};
-
-fn everywhere() -> Vec<IpPrefix> {
-    [IpAddr::from([0_u8; 4]), [0_u8; 16].into()].into_iter().filter_map(|ip| IpPrefix::new(ip, 0)).collect()
-}
 
 impl RuleSet {
     #[must_use]
@@ -117,7 +112,7 @@ impl PoolState {
     /// Returns the addresses that a rule's peer stands for on a network. Those of other private and NAT networks are
     /// left out: they are translated on the way, and may be used again here.
     #[must_use]
-    pub fn peer_prefixes(&self, set: &RuleSet, peer: &Peer, network: NetworkId) -> Vec<IpPrefix> {
+    pub fn peer_prefixes(&self, set: &RuleSet, peer: &Peer, network: NetworkId) -> AddressSet {
         self.prefixes_among(self.vms.values(), &set.owner, peer, network)
     }
 
@@ -127,10 +122,10 @@ impl PoolState {
         owner: &Labels,
         peer: &Peer,
         network: NetworkId,
-    ) -> Vec<IpPrefix> {
+    ) -> AddressSet {
         let is_peer: &dyn Fn(&Vm) -> bool = match peer {
-            Peer::Any => return everywhere(),
-            Peer::Prefix(prefix) => return vec![*prefix],
+            Peer::Any => return AddressSet::everything(),
+            Peer::Prefix(prefix) => return vec![*prefix].into(),
             Peer::RuleSet(name) => &|vm| self.rule_sets.get(name).is_some_and(|it| it.applies_to(vm)),
             Peer::Selector(selector) => &|vm| selector.matches(&vm.metadata.labels),
         };
@@ -143,7 +138,9 @@ impl PoolState {
         let nics = peers
             .flat_map(|vm| &vm.running_spec().nics)
             .filter(|nic| nic.ip.is_some() && (nic.network == network || is_routed(nic)));
-        nics.flat_map(|nic| nic.options.also.iter().copied().chain(nic.ip.map(IpPrefix::from))).collect()
+        let prefixes =
+            nics.flat_map(|nic| nic.options.also.iter().copied().chain(nic.ip.map(IpPrefix::from)));
+        Vec::from_iter(prefixes).into()
     }
 
     /// Returns the firewall policy of a VM's NIC on a network, which is empty if it has no firewall.
@@ -156,14 +153,14 @@ impl PoolState {
     pub fn firewall_with(
         &self,
         vm: &Vm,
-        mut resolve: impl FnMut(&RuleSet, &Peer) -> Vec<IpPrefix>,
+        mut resolve: impl FnMut(&RuleSet, &Peer) -> AddressSet,
     ) -> Vec<PeerGroup> {
         let mut groups: Vec<(_, PeerGroup)> = Vec::new();
         for (set, rule) in self.rule_sets_of(vm).flat_map(|set| set.rules.iter().map(move |rule| (set, rule)))
         {
             let key = (&set.owner, &rule.peer);
             let at = groups.iter().position(|(known, _)| *known == key).unwrap_or_else(|| {
-                groups.push((key, PeerGroup { prefixes: resolve(set, &rule.peer), ..PeerGroup::default() }));
+                groups.push((key, PeerGroup { addresses: resolve(set, &rule.peer), ..PeerGroup::default() }));
                 groups.len() - 1
             });
             let (_, PeerGroup { inbound, outbound, .. }) = &mut groups[at];
@@ -171,7 +168,7 @@ impl PoolState {
         }
         let sends_freely = self.is_filtered(vm, Direction::In) && !self.is_filtered(vm, Direction::Out);
         let default = sends_freely.then(|| PeerGroup {
-            prefixes: everywhere(),
+            addresses: AddressSet::everything(),
             inbound: Vec::new(),
             outbound: vec![Service::default()],
         });

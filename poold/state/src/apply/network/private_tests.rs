@@ -185,7 +185,7 @@ fn a_rule_set_reaches_only_its_owners_vms_and_their_addresses_on_the_same_networ
     let far = vm(&mut pool, "red", twin, "ip=10.8.0.4").unwrap();
     run(&mut pool, "red", rule_set("mine", "tcp/80,from=team!=green", "team")).unwrap();
     assert_eq!(
-        format_all(&pool.state.firewall_of(pool.vm(server), network)[0].prefixes),
+        format_all(pool.state.firewall_of(pool.vm(server), network)[0].addresses.prefixes()),
         ["10.8.0.2", "10.8.0.3"]
     );
     assert_eq!(pool.state.firewall_of(pool.vm(stranger), network), []);

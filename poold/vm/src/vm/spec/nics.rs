@@ -2,8 +2,8 @@
 
 use crate::request::{Refusal, check};
 use guest_net::{Addressing, Ipv6Use, NetConfig, NicFilter, NicPolicy};
-use proto::firewall::PeerGroup;
-use proto::traffic::{IpPrefix, SyntaxError, parse_all};
+use proto::firewall::{AddressSet, PeerGroup};
+use proto::traffic::{SyntaxError, parse_all};
 use proto::{MacAddress, v1};
 use std::collections::HashMap;
 use std::net::Ipv4Addr;
@@ -57,8 +57,8 @@ pub fn from_message(nic: &v1::NicConfig) -> Result<NetConfig, Refusal> {
     })
 }
 
-/// Lists of addresses by their digests.
-pub type Peers = HashMap<Vec<u8>, Vec<IpPrefix>>;
+/// Sets of addresses by their digests.
+pub type Peers = HashMap<Vec<u8>, AddressSet>;
 
 /// Validates and converts the options and firewall rules of a NIC.
 ///
@@ -67,14 +67,14 @@ pub type Peers = HashMap<Vec<u8>, Vec<IpPrefix>>;
 pub fn policy(message: &v1::NicPolicy, known: &Peers) -> Result<NicPolicy, Refusal> {
     let invalid = |error: SyntaxError| Refusal::Invalid { field: "nics.policy", problem: error.to_string() };
     let group = |it: &v1::PeerGroup| {
-        let prefixes = if it.prefixes.is_empty() && !it.digest.is_empty() {
+        let addresses = if it.prefixes.is_empty() && !it.digest.is_empty() {
             let problem = "it refers to addresses that the process does not have".to_owned();
             known.get(&it.digest).cloned().ok_or(Refusal::Invalid { field: "nics.policy", problem })?
         } else {
-            parse_all(&it.prefixes).map_err(invalid)?
+            parse_all(&it.prefixes).map_err(invalid)?.into()
         };
         Ok(PeerGroup {
-            prefixes,
+            addresses,
             inbound: parse_all(&it.inbound).map_err(invalid)?,
             outbound: parse_all(&it.outbound).map_err(invalid)?,
         })
