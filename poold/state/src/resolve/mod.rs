@@ -14,7 +14,7 @@ use crate::state::{
     BackupPlan, BackupTarget, Channel, Cluster, DEFAULT_CLUSTER, Group, Host, Image, Network, PoolState,
     RuleSet, Snapshot, Store, Table, Template, TemplateVersion, User, Vm, VmSnapshot, Volume,
 };
-use std::fmt;
+use std::{collections::BTreeSet, fmt, str::FromStr};
 use types::units::{
     name::without_exact_mark,
     suggestions::{NAMES_SHOWN, list},
@@ -119,10 +119,13 @@ impl PoolState {
     /// # Errors
     /// Fails if no VM or several VMs have this name or id.
     pub fn resolve_vm(&self, text: &str) -> Result<&Vm, Unresolved> {
-        let exact = without_exact_mark(text);
-        let by_id = exact.parse().ok().and_then(|id| self.vms.get(&id));
-        let found = only(self.vms_named(exact).chain(by_id)).filter(|vm| vm.name == exact && exact != HIDDEN);
-        found.map_or_else(|| choose(ObjectKind::Vm, text, &named(&self.vms, |it| &it.name)), Ok)
+        choose_indexed(
+            ObjectKind::Vm,
+            text,
+            &self.vms,
+            |name| self.vms_named(name).map(|it| it.id).collect(),
+            |it| &it.name,
+        )
     }
 
     references!(resolve_image, Image, images, Image);
@@ -191,14 +194,13 @@ impl PoolState {
     /// # Errors
     /// Fails if the volume does not exist.
     pub fn resolve_volume(&self, text: &str) -> Result<&Volume, Unresolved> {
-        let exact = without_exact_mark(text);
-        let by_id = exact.parse().ok().and_then(|id| self.volumes.get(&id));
-        let found = only(self.volumes_named(exact).chain(by_id));
-        if let Some(volume) = found.filter(|it| it.name == exact && exact != HIDDEN && it.trashed.is_none()) {
-            return Ok(volume);
-        }
-        let listed = named(&self.volumes, |it| if it.trashed.is_some() { HIDDEN } else { &it.name });
-        let found = choose(ObjectKind::Volume, text, &listed);
+        let found = choose_indexed(
+            ObjectKind::Volume,
+            text,
+            &self.volumes,
+            |name| self.volumes_named(name).map(|it| it.id).collect(),
+            |it| if it.trashed.is_some() { HIDDEN } else { &it.name },
+        );
         found.map_err(|unresolved| match text.split_once('@') {
             Some((volume, _)) => unresolved
                 .with_message(format!("`{}` is a snapshot's name, not a volume's", suggestions::shown(text)))
@@ -342,16 +344,33 @@ fn named<'a, K: Ord + Clone + fmt::Display, V: Clone>(
     table: &'a Table<K, V>,
     name: impl Fn(&'a V) -> &'a str,
 ) -> Vec<Candidate<'a, V>> {
-    table
-        .iter()
+    candidates(table.iter(), name)
+}
+
+fn candidates<'a, K: fmt::Display, V>(
+    objects: impl Iterator<Item = (K, &'a V)>,
+    name: impl Fn(&'a V) -> &'a str,
+) -> Vec<Candidate<'a, V>> {
+    objects
         .filter(|(_, value)| name(value) != HIDDEN)
         .map(|(id, value)| Candidate { id: id.to_string(), name: name(value), value })
         .collect()
 }
 
-/// Returns the only object that a name can mean. This spares the usual reference the comparison with all objects.
-fn only<T>(mut objects: impl Iterator<Item = T>) -> Option<T> {
-    objects.next().filter(|_| objects.next().is_none())
+/// Calls [`choose`] with only the objects that `text` can mean, whose IDs `ids_named` finds in an index. Only an error
+/// needs the whole table, for its suggestions.
+fn choose_indexed<'a, K: Ord + Clone + fmt::Display + FromStr, V: Clone>(
+    kind: ObjectKind,
+    text: &str,
+    table: &'a Table<K, V>,
+    ids_named: impl FnOnce(&str) -> BTreeSet<K>,
+    name: impl Fn(&'a V) -> &'a str,
+) -> Result<&'a V, Unresolved> {
+    let exact = without_exact_mark(text);
+    let mut ids = ids_named(exact);
+    ids.extend(exact.parse());
+    let possible = candidates(ids.iter().filter_map(|id| Some((id, table.get(id)?))), &name);
+    choose(kind, text, &possible).or_else(|_| choose(kind, text, &named(table, name)))
 }
 
 /// Returns the objects of a table whose keys are their names, and which have no ids.
