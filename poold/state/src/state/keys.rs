@@ -42,10 +42,9 @@ impl Keyed for Vm {
     type Id = VmId;
 
     fn keys(&self) -> BTreeSet<Key> {
-        let nics = || self.spec.nics.iter().chain(&self.running_spec().nics);
         let has_extras = |nic: &NicSpec| !nic.options.forwards.is_empty() || !nic.options.also.is_empty();
-        let any_has_extras = nics().any(has_extras);
-        let of_nics = nics().flat_map(|nic| {
+        let any_has_extras = self.all_nics().any(has_extras);
+        let of_nics = self.all_nics().flat_map(|nic| {
             [
                 Some(Key::Network(nic.network)),
                 any_has_extras.then_some(Key::Extras(nic.network)),

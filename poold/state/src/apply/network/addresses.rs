@@ -5,7 +5,6 @@
 //! networks, addresses that a host has or depends on. Addresses seen on machines outside the pool are the last resort,
 //! oldest first: that machine may be gone, and the address is probed again when the VM boots.
 
-use super::lifecycle::nics_of;
 use crate::replay::OldRule;
 use crate::{
     apply::{Applied, Change},
@@ -13,7 +12,7 @@ use crate::{
     outcome::Outcome,
     rejection::{NetworkRejection, Rejection},
     spec::NicSpec,
-    state::{EventKind, Host, Key, Neighbour, Network, NetworkAddressing, PoolState},
+    state::{EventKind, Host, Key, Neighbour, Network, NetworkAddressing, PoolState, Vm},
 };
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -114,8 +113,10 @@ impl PoolState {
         let range = addressing.range;
         let first = range.map_or(first, |range| range.first().to_bits().max(first));
         let last = range.map_or(last, |range| range.last().to_bits().min(last));
-        let nics =
-            self.vms_with(Key::Extras(network.id)).flat_map(nics_of).filter(|nic| nic.network == network.id);
+        let nics = self
+            .vms_with(Key::Extras(network.id))
+            .flat_map(Vm::all_nics)
+            .filter(|nic| nic.network == network.id);
         let shared = nics.flat_map(|nic| &nic.options.also).filter_map(|it| it.ipv4_range());
         let excluded = addressing.excluded.iter().copied().chain(shared).collect();
         // This sort takes linear time, since the VMs' addresses are in order already.
@@ -166,14 +167,15 @@ impl Change<'_> {
         network.neighbours.extend(found.values());
         let oldest = network.neighbours.len().saturating_sub(NEIGHBOURS_MAX);
         network.neighbours.drain(..oldest);
-        let lost: BTreeSet<Ipv4Addr> = nics_of(&vm)
+        let lost: BTreeSet<Ipv4Addr> = vm
+            .all_nics()
             .filter(|nic| nic.network == id)
             .filter_map(|nic| nic.ip.filter(|ip| found.contains_key(ip)))
             .collect();
         let mut free = self.state.free_addresses(&network, &addressing, self.state.allocated_addresses(id));
         let mut others = BTreeMap::new();
         for ip in lost {
-            if nics_of(&vm).any(|nic| nic.options.fixed_ip && (nic.network, nic.ip) == (id, Some(ip))) {
+            if vm.all_nics().any(|nic| nic.options.fixed_ip && (nic.network, nic.ip) == (id, Some(ip))) {
                 let message = format!(
                     "{}, outside the pool, also uses {ip}, the fixed address of vm {}",
                     found[&ip].mac, vm.name

@@ -92,11 +92,6 @@ pub(super) fn check_no_overlap_with_host(subnet: Ipv4Subnet, host: &Host) -> Res
     }
 }
 
-/// Returns a VM's configured NICs and those of its running instance. The addresses of both are reserved.
-pub(crate) fn nics_of(vm: &Vm) -> impl Iterator<Item = &NicSpec> {
-    vm.spec.nics.iter().chain(vm.booted.iter().flat_map(|machine| &machine.nics))
-}
-
 impl Change<'_> {
     pub(crate) fn create_network(&mut self, create: &CreateNetwork) -> Applied {
         let names = self.state.networks.values().map(|network| network.name.as_str());
@@ -131,7 +126,7 @@ impl Change<'_> {
 
     pub(crate) fn delete_network(&mut self, id: NetworkId) -> Applied {
         let name = self.state.network(id)?.name.clone();
-        let user = self.state.vms.values().find(|vm| nics_of(vm).any(|nic| nic.network == id));
+        let user = self.state.vms.values().find(|vm| vm.all_nics().any(|nic| nic.network == id));
         if let Some(vm) = user {
             return Err(NetworkRejection::InUse { network: name, vm: vm.name.clone() }.into());
         }
@@ -162,7 +157,7 @@ impl Change<'_> {
     /// Returns a VM's requested NICs with addresses assigned: existing NICs keep theirs, and new NICs get unused ones.
     /// A NIC that changes network may keep its MAC address, and one that changes MAC address may keep its IP address.
     pub(crate) fn with_addresses(&self, vm: VmId, wanted: &[NicSpec]) -> Result<Vec<NicSpec>, Rejection> {
-        let present: Vec<&NicSpec> = self.state.vms.get(&vm).into_iter().flat_map(nics_of).collect();
+        let present: Vec<&NicSpec> = self.state.vms.get(&vm).into_iter().flat_map(Vm::all_nics).collect();
         let mut nics: Vec<NicSpec> = Vec::with_capacity(wanted.len());
         let can_change = !self.state.replays(OldRule::FixedGuestSettings);
         for nic in wanted {

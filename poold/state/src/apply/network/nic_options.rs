@@ -1,6 +1,5 @@
 //! Validates the options of NICs. Only new values are checked, so an operator can change a NIC that an admin has set up.
 
-use super::lifecycle::nics_of;
 use crate::{
     limits::{FORWARDS_MAX, NIC_ADDRESSES_MAX, NIC_BYTES_PER_S_MIN, NIC_RANGES_MAX},
     rejection::{NetworkRejection, ObjectKind, Rejection},
@@ -62,7 +61,7 @@ impl PoolState {
     /// Returns the desired and the running NICs on a network, which may be the same twice.
     pub(crate) fn nics_on(&self, network: NetworkId) -> impl Iterator<Item = (&Vm, &NicSpec)> {
         self.vms_on_network(network).flat_map(move |vm| {
-            nics_of(vm).filter(move |nic| nic.network == network).map(move |nic| (vm, nic))
+            vm.all_nics().filter(move |nic| nic.network == network).map(move |nic| (vm, nic))
         })
     }
 

@@ -1,11 +1,10 @@
 //! Places the routers of private networks, and chooses the paths of their tunnels.
 
-use super::lifecycle::nics_of;
 use crate::{
     apply::{Applied, Change, truncate_text},
     command::PrivateCommand,
     outcome::Outcome,
-    state::{EventKind, Host, HostMaintenance, Link, NetworkFault, PoolState, Router, TaskKind, Tunnel},
+    state::{EventKind, Host, HostMaintenance, Link, NetworkFault, PoolState, Router, TaskKind, Tunnel, Vm},
 };
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
@@ -33,7 +32,8 @@ impl PoolState {
             let [before, after] =
                 [old, new].map(|vm| vm.map(|vm| (&vm.name, &vm.spec.nics, &vm.running_spec().nics)));
             if before != after {
-                changed.extend([old, new].into_iter().flatten().flat_map(nics_of).map(|nic| nic.network));
+                changed
+                    .extend([old, new].into_iter().flatten().flat_map(Vm::all_nics).map(|nic| nic.network));
             }
         });
         changed

@@ -12,7 +12,7 @@
 
 use super::{
     addresses::no_free_address,
-    lifecycle::{check_link, describe_link, nics_of, validate_addressing},
+    lifecycle::{check_link, describe_link, validate_addressing},
 };
 use crate::state::NetworkLink;
 use crate::{
@@ -197,7 +197,7 @@ impl Change<'_> {
             let vm = self.state.vm(id)?;
             let has_other =
                 |nic: &NicSpec| nic.network == network.id && nic.ip.is_some_and(|ip| !kept.contains(&ip));
-            if vm.placement.is_some() && (has_moved || nics_of(vm).any(has_other)) {
+            if vm.placement.is_some() && (has_moved || vm.all_nics().any(has_other)) {
                 return Err(self.would_cut_off(network, id));
             }
             if has_moved {

@@ -21,7 +21,7 @@
 use crate::state::metadata::Metadata;
 use crate::{
     form::is_default,
-    spec::{HaPolicy, Setting, TakesEffect, VmSpec},
+    spec::{HaPolicy, NicSpec, Setting, TakesEffect, VmSpec},
     state::{ContainerRecord, LibtpmsRelease, MemoryStage, StoredMemory, VmImport},
 };
 use serde::{Deserialize, Serialize};
@@ -326,6 +326,11 @@ impl Vm {
     #[must_use]
     pub fn running_spec(&self) -> &VmSpec {
         self.booted.as_deref().unwrap_or(&self.spec)
+    }
+
+    /// Returns the configured NICs and those of the running instance. The addresses of both are reserved.
+    pub(crate) fn all_nics(&self) -> impl Iterator<Item = &NicSpec> {
+        self.spec.nics.iter().chain(self.booted.iter().flat_map(|machine| &machine.nics))
     }
 
     /// Returns those of `volumes` that are disks of the running VM.
