@@ -42,8 +42,8 @@ pub struct Housekeeper {
     is_upgraded: bool,
 }
 
-/// The parts of the pool state whose change triggers a housekeeping pass.
-type Interests = (Option<HostState>, u32, bool, usize, Vec<VolumeId>);
+/// The parts of the pool state whose change triggers a housekeeping pass, as the deletion of a volume does.
+type Interests = (Option<HostState>, u32, bool, usize);
 
 impl Housekeeper {
     pub fn new(context: NodeContext, store: StoreId, server: ReplicaServer, boot_id: String) -> Self {
@@ -85,8 +85,11 @@ impl Housekeeper {
     /// Waits until the next housekeeping pass is due. Returns `false` if the daemon is shutting down.
     pub async fn wait_for_work(&self) -> bool {
         let mut states = self.context.consensus.watch();
-        let seen = self.interests(&states.borrow_and_update());
-        let changed = states.wait_for(|state| self.interests(state) != seen);
+        let mut seen = states.borrow_and_update().clone();
+        let changed = states.wait_for(|state| {
+            let before = std::mem::replace(&mut seen, state.clone());
+            self.interests(state) != self.interests(&before) || before.volumes.has_lost_any_in(&state.volumes)
+        });
         tokio::select! {
             changed = changed => changed.is_ok(),
             () = polling::next(HOUSEKEEPING_INTERVAL) => true,
@@ -104,14 +107,7 @@ impl Housekeeper {
     fn interests(&self, state: &PoolState) -> Interests {
         let host = state.hosts.get(&self.context.host).map(|host| host.state);
         let has_problem = state.store(self.store).is_some_and(|store| store.problem().is_some());
-        let inventoried = state.inventory.volumes.len();
-        (
-            host,
-            state.settings.feature_level,
-            has_problem,
-            inventoried,
-            state.volumes.keys().copied().collect(),
-        )
+        (host, state.settings.feature_level, has_problem, state.inventory.volumes.len())
     }
 
     /// Updates the store's own record of its volumes' names and sizes from the pool state, and saves it.

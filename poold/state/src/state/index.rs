@@ -14,7 +14,7 @@ use super::{
 };
 use imbl::{OrdMap, OrdSet};
 use std::collections::BTreeSet;
-use types::{HostId, MigrationId, SnapshotId, StoreId, TaskId, VolumeId};
+use types::{ByteCount, HostId, MigrationId, SnapshotId, StoreId, TaskId, VolumeId};
 
 /// Incrementally maintained indexes of a pool state; see the [module documentation](self).
 #[derive(Debug, Clone, Default)]
@@ -25,6 +25,8 @@ pub struct Index {
     pub(super) vm_keys: KeyIndex<Vm>,
     pub(super) volume_keys: KeyIndex<Volume>,
     replicas_at: OrdMap<StoreId, OrdSet<VolumeId>>,
+    /// The number of replicas of each size on a store.
+    replica_sizes: OrdMap<(StoreId, ByteCount), usize>,
     unsettled: OrdSet<VolumeId>,
     by_scrub: OrdSet<(u64, VolumeId)>,
     by_end: OrdSet<(u64, SnapshotId)>,
@@ -58,6 +60,7 @@ impl Index {
             && self.vm_keys.agrees_with(&other.vm_keys)
             && self.volume_keys.agrees_with(&other.volume_keys)
             && self.replicas_at == other.replicas_at
+            && self.replica_sizes == other.replica_sizes
             && self.unsettled == other.unsettled
             && self.by_scrub == other.by_scrub
             && self.by_end == other.by_end
@@ -125,6 +128,22 @@ fn set<V: Ord + Clone>(index: &mut OrdSet<V>, value: V, wanted: Membership) {
     }
 }
 
+/// Updates the numbers of replicas by store and size for a volume that changed from `old` to `new`.
+fn count_replicas(
+    counts: &mut OrdMap<(StoreId, ByteCount), usize>,
+    old: Option<&Volume>,
+    new: Option<&Volume>,
+) {
+    for (volume, step) in [(new, 1), (old, -1)] {
+        for key in volume.into_iter().flat_map(|it| it.replicas.iter().map(|store| (*store, it.size))) {
+            match counts.get(&key).unwrap_or(&0).saturating_add_signed(step) {
+                0 => counts.remove(&key),
+                count => counts.insert(key, count),
+            };
+        }
+    }
+}
+
 /// Returns whether a snapshot is still being taken or deleted.
 fn is_pending(snapshot: &Snapshot) -> bool {
     // A backup reads its snapshot through the owner.
@@ -146,6 +165,13 @@ impl From<bool> for Membership {
 }
 
 impl PoolState {
+    /// Returns the numbers of replicas by store and size, including the volumes that the current entry has changed.
+    pub(crate) fn replica_sizes(&self) -> OrdMap<(StoreId, ByteCount), usize> {
+        let mut counts = self.index.replica_sizes.clone();
+        self.index.seen.volumes.changes(&self.volumes, |_, old, new| count_replicas(&mut counts, old, new));
+        counts
+    }
+
     /// Rebuilds the pool state's lookup index from scratch and returns it, leaving the state unchanged.
     pub(crate) fn rebuilt_index(&self) -> Index {
         let mut state = Self { index: Index::default(), ..self.clone() };
@@ -247,6 +273,7 @@ impl Index {
                 from.into_iter().for_each(|store| place(&mut self.replicas_at, store, *id, Membership::Out));
                 to.into_iter().for_each(|store| place(&mut self.replicas_at, store, *id, Membership::In));
             }
+            count_replicas(&mut self.replica_sizes, old, new);
             let (from, to) = (old.map(|it| it.scrub_from_ms), new.map(|it| it.scrub_from_ms));
             if from != to {
                 from.into_iter().for_each(|ms| set(&mut self.by_scrub, (ms, *id), Membership::Out));

@@ -102,6 +102,17 @@ impl<K: Ord + Clone, V: Clone> Table<K, V> {
         }
     }
 
+    /// Returns whether an object of this table is missing from a later version of it.
+    #[must_use]
+    pub fn has_lost_any_in(&self, later: &Self) -> bool
+    where
+        V: PartialEq,
+    {
+        let mut has_lost = false;
+        self.changes(later, |_, _, new| has_lost |= new.is_none());
+        has_lost
+    }
+
     /// Iterates over the ids in ascending order.
     pub fn keys(&self) -> impl DoubleEndedIterator<Item = &K> {
         self.0.keys()

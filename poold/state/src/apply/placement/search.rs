@@ -362,13 +362,12 @@ impl PoolState {
             .map(|store| (store.id(), (store.space(), 0_usize, 0_u64)))
             .collect();
         let counts_sizes = !self.replays(OldRule::PlacementByHost);
-        for volume in self.volumes.values() {
-            for replica in &volume.replicas {
-                let Some((space, count, provisioned)) = loads.get_mut(replica) else { continue };
-                *count += 1;
-                *provisioned +=
-                    space.filter(|_| counts_sizes).map_or(0, |space| volume.size.min(space.capacity).0);
-            }
+        for (&(store, size), &replicas) in &self.replica_sizes() {
+            let Some((space, count, provisioned)) = loads.get_mut(&store) else { continue };
+            *count += replicas;
+            *provisioned += space
+                .filter(|_| counts_sizes)
+                .map_or(0, |space| size.min(space.capacity).0 * replicas as u64);
         }
         let mut stores: Vec<_> = loads.into_iter().collect();
         stores.sort_by_key(|&(id, (space, count, provisioned))| {
