@@ -14,8 +14,8 @@ use std::net::Ipv4Addr;
 use std::num::NonZeroU16;
 use types::{Ipv4Subnet, MacAddress};
 
-/// Source MAC address of DHCP replies. The pool never assigns it to a NIC.
-const SERVER_MAC: MacAddress = MacAddress([0x0a, 0, 0, 0, 0, 0]);
+/// Source MAC address of DHCP replies and multicast queries. The pool never assigns it to a NIC.
+pub(crate) const SERVER_MAC: MacAddress = MacAddress([0x0a, 0, 0, 0, 0, 0]);
 
 /// DHCP lease time in seconds. The address is permanent, so this only sets how often the guest renews.
 const LEASE_SECONDS: u32 = 24 * 3600;

@@ -10,6 +10,7 @@
 //! - [`filter`]: a NIC's guard, firewall, rate limit and counters, which the VM's process shares with its engine.
 //! - [`dhcp`]: the DHCP server for addresses that the pool assigns.
 //! - [`snooping`]: learns a guest's addresses on networks that have their own DHCP server.
+//! - [`multicast`]: makes a guest that has moved repeat its memberships.
 //! - [`frame`]: parses and builds Ethernet frames.
 //!
 //! The crate performs no I/O. Frames are untrusted input: no content causes a panic.
@@ -21,6 +22,7 @@ pub mod filter;
 pub mod firewall;
 pub mod frame;
 pub mod guard;
+pub mod multicast;
 pub mod snooping;
 
 pub use config::{LinkState, NetConfig};

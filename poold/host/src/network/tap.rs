@@ -41,7 +41,56 @@ pub fn open(name: &str) -> Result<OwnedFd, TapError> {
 mod tests {
     use super::*;
     use crate::network::link_name::NAME_BYTES;
+    use crate::network::sandbox::{in_namespace, sh, wait_up};
+    use guest_io::tap::{HEADER_BYTES, Received, Tap};
+    use guest_net::{Ipv6Use, LinkState, NetConfig, NicFilter, guard::Verdict};
     use proto::{Epoch, VmId};
+    use std::{net::UdpSocket, time::Duration};
+
+    /// This kernel is the guest, on one tap. The test passes its frames through the guard to a tap on a snooping bridge.
+    #[test]
+    fn a_snooping_bridge_learns_the_groups_of_a_guest_that_has_moved() {
+        in_namespace(|| {
+            let [guest, port] = ["guest", "port"].map(|name| Tap::new(open(name).unwrap()).unwrap());
+            [&guest, &port].iter().for_each(|tap| tap.set_link(LinkState::Up).unwrap());
+            sh("ip link add lan up type bridge mcast_snooping 1; ip link set port master lan up
+                echo 1 > /proc/sys/net/ipv4/conf/guest/igmpv3_unsolicited_report_interval
+                echo 1 > /proc/sys/net/ipv6/conf/guest/mldv2_unsolicited_report_interval
+                echo 0 > /proc/sys/net/ipv6/conf/guest/accept_dad
+                ip link set guest address 0a:00:00:00:00:07 up
+                ip address add 10.7.0.7/24 dev guest; ip address add fd00::abc:def/64 dev guest");
+            wait_up(&["guest", "port"]);
+            let member = UdpSocket::bind("0.0.0.0:0").unwrap();
+            member.join_multicast_v4(&[239, 1, 2, 3].into(), &[10, 7, 0, 7].into()).unwrap();
+            let config = NetConfig {
+                mac: "0a:00:00:00:00:07".parse().unwrap(),
+                addressing: None,
+                ipv6: Ipv6Use::Lan,
+                mtu: None,
+                filter: NicFilter::default(),
+            };
+            // Passes on what the guest sends within half a second, if it is `connected`, and counts the learned groups.
+            let groups = |is_connected: bool| {
+                std::thread::sleep(Duration::from_millis(500));
+                let mut packet = [0; 2048];
+                while let Received::Frame(length) = guest.receive(&mut packet) {
+                    if is_connected && config.judge(&packet[HEADER_BYTES..length]) == Verdict::Pass {
+                        port.send(&packet[..length]).unwrap();
+                    }
+                }
+                let learned = sh("bridge mdb show");
+                ["239.1.2.3", "ff02::1:ffbc:def"]
+                    .map(|group| learned.contains(&format!("port port grp {group} ")))
+            };
+            // The guest's own reports have gone to its former host.
+            groups(false);
+            assert_eq!(groups(true), [false; 2]);
+            for query in guest_net::multicast::queries(&config) {
+                guest.send(&[&[0; HEADER_BYTES], &query[..]].concat()).unwrap();
+            }
+            assert_eq!(groups(true), [true; 2]);
+        });
+    }
 
     #[test]
     fn names_fit_and_differ() {

@@ -69,6 +69,9 @@ impl NicRelay {
         frame::announcements(self.config.mac, self.config.ip())
             .iter()
             .for_each(|frame| self.send(&with_header(frame)));
+        guest_net::multicast::queries(&self.config)
+            .iter()
+            .for_each(|frame| self.deliver(&with_header(frame)));
     }
 
     pub(super) fn filter(&self) -> &guest_net::NicFilter {
