@@ -75,7 +75,7 @@ impl Bench {
     }
 
     /// Measures what the pool costs while it is idle, and what an unrelated change costs it.
-    fn steady_costs(&mut self, what: &str) -> Result<()> {
+    pub(super) fn steady_costs(&mut self, what: &str) -> Result<()> {
         rest(SETTLE)?;
         let daemons = self.daemons()?;
         let idle_ms = highest(cpu_ms(&daemons, || rest(PERIOD))?);

@@ -6,6 +6,7 @@
 mod growth;
 mod limits;
 mod networks;
+mod snapshots;
 mod stress;
 
 use super::storage::servers::cpu_of;
@@ -71,6 +72,9 @@ enum Objects {
     Networks,
     Hosts,
     Volumes,
+    Snapshots,
+    Templates,
+    LargestVm,
 }
 
 /// A benchmark result and its optional upper or lower bound.
@@ -133,6 +137,9 @@ pub fn run(options: &Options, environment: &Environment) -> Result<()> {
             Objects::Networks => (builder.hosts(1), Bench::grow_networks),
             Objects::Hosts => (builder, Bench::grow_hosts),
             Objects::Volumes => (builder, Bench::grow_volumes),
+            Objects::Snapshots => (builder.emulated_without_kvm(), Bench::grow_snapshots),
+            Objects::Templates => (builder, Bench::grow_templates),
+            Objects::LargestVm => (builder.hosts(5).vm_memory_bytes(2 << 40), Bench::largest_vm),
         };
         let mut bench = start(builder)?;
         // The rows before a failure took minutes, and show where it began.
