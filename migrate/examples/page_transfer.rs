@@ -7,6 +7,7 @@
 
 use anyhow::{Result, bail, ensure};
 use bytes::Bytes;
+use guest_memory::{Memory, MemoryError, MemoryPrefaulter};
 use migrate::{
     Identity, PAGE_BYTES, PageBitmap, PauseMode, PausedVm, Rehash, SourceConfig, SourcePhase, SourceTask,
     SourceVm, TargetConfig, TargetTask, TargetVm, TrackedSince, VmError,
@@ -20,7 +21,6 @@ use std::{
     sync::{Arc, Mutex},
 };
 use types::{ByteCount, MigrationId, PageIndex, VmId};
-use vmm::{Memory, MemoryError, MemoryPrefaulter};
 
 const RUNS: usize = 7;
 

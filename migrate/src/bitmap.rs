@@ -128,6 +128,11 @@ impl PageBitmap {
         word & (1 << (page.0 % WORD_PAGES)) != 0
     }
 
+    /// Removes the pages of `words`, which start at `first_word`.
+    pub fn subtract(&mut self, first_word: usize, words: &[u64]) {
+        self.words.iter_mut().skip(first_word).zip(words).for_each(|(own, word)| *own &= !word);
+    }
+
     /// Removes all pages from the bitmap.
     pub fn clear(&mut self) {
         for chunk in self.used_chunks(0..self.words.len()).collect::<Vec<_>>() {

@@ -28,7 +28,7 @@ use std::ops::Range;
 use types::PageIndex;
 
 /// Number of guest pages in a chunk, the unit in which the dirty log is cleared and pages are read.
-const CHUNK_PAGES: u64 = CHUNK_WORDS as u64 * WORD_PAGES;
+pub const CHUNK_PAGES: u64 = CHUNK_WORDS as u64 * WORD_PAGES;
 
 /// Selects the guest pages that a migration round sends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -3,7 +3,8 @@
 //! The traits treat guest memory as one dense array of 4 KiB pages; the layout in guest-physical slots is up to the
 //! implementor. Pages are copied out and in, never borrowed, because the guest writes to them concurrently.
 //!
-//! The implementor must report as dirty every page that the host drops (balloon, discard), because the kernel does not.
+//! The implementor must report as dirty every page that the host drops (balloon, discard), because the kernel does not,
+//! unless it [says that it can't](SourceVm::drops_free_pages).
 
 use crate::{bitmap::PageBitmap, handover::PauseMode};
 use bytes::Bytes;
@@ -153,6 +154,37 @@ pub trait SourceVm: Send + Sync + 'static {
     /// # Errors
     /// The VM could not be resumed and stays paused.
     fn resume(&self) -> Result<(), VmError>;
+
+    /// Returns whether pages that the guest has freed may turn to zeros without becoming dirty.
+    fn drops_free_pages(&self) -> bool {
+        false
+    }
+
+    /// Frees host memory that holds only zeros. Called when the VM has left, before its memory is retained.
+    fn trim(&self) {}
+
+    // The remaining methods are for a hypervisor in another process: see `SourceTask::spawn_shared`.
+
+    /// Returns the input of [`TargetVm::launch`], at most [`crate::wire::LAUNCH_BYTES_MAX`] bytes. Called first.
+    ///
+    /// # Errors
+    /// The VM can't migrate now.
+    fn describe(&self) -> Result<Vec<u8>, VmError> {
+        Ok(Vec::new())
+    }
+
+    /// Returns whether the last `fetch_dirty` found that the hypervisor has paused the vCPUs by itself.
+    fn has_paused(&self) -> bool {
+        false
+    }
+
+    /// Returns whether a call has failed because the hypervisor's memory can be sent only in its own stream.
+    fn needs_stream(&self) -> bool {
+        false
+    }
+
+    /// Makes current and later calls that wait for the hypervisor fail soon. Does not block.
+    fn interrupt(&self) {}
 }
 
 /// Callback that receives each missing page on which a thread has faulted during post-copy.
@@ -243,4 +275,21 @@ pub trait TargetVm: Send + Sync + 'static {
     /// # Errors
     /// The bytes are not a valid saved state for this VM.
     fn load_state(&self, state: &[u8]) -> Result<(), VmError>;
+
+    /// Starts a hypervisor in another process, while the first pages arrive. Its `load_state` may read guest memory, and is
+    /// therefore called only after the last round, or during post-copy.
+    ///
+    /// # Errors
+    /// The hypervisor does not start.
+    fn launch(&self, _description: &[u8]) -> Result<(), VmError> {
+        Err(VmError::new("start", "the source runs it with another engine"))
+    }
+
+    /// Completes a round, before the target confirms it.
+    ///
+    /// # Errors
+    /// The hypervisor does not accept the pages.
+    fn end_round(&self) -> Result<(), VmError> {
+        Ok(())
+    }
 }

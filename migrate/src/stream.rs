@@ -4,7 +4,7 @@
 //! hypervisor ─▶ socket ─▶ bandwidth limit ⋯ QUIC ⋯▶ socket ─▶ hypervisor
 //! ```
 //! The state machines, the convergence policy and the commit are the same as for [`crate::machine`]. Post-copy, memory
-//! verification and retained memory need access to pages, and are therefore unavailable.
+//! verification and retained memory need access to pages, so a stream serves only where those can't be sent.
 
 use crate::{
     handover::PauseMode,

@@ -13,11 +13,13 @@
 pub enum WireVersion {
     /// The protocol since release 0.4.
     V7,
+    /// Adds [`ToTarget::Launch`](super::ToTarget::Launch).
+    V8,
 }
 
 impl WireVersion {
     /// All supported versions of the migration protocol, newest first.
-    pub const ALL: [Self; 1] = [Self::V7];
+    pub const ALL: [Self; 2] = [Self::V8, Self::V7];
 
     /// The newest supported version of the migration protocol.
     pub const NEWEST: Self = Self::ALL[0];
@@ -27,6 +29,7 @@ impl WireVersion {
     pub fn number(self) -> u16 {
         match self {
             Self::V7 => 7,
+            Self::V8 => 8,
         }
     }
 
@@ -41,6 +44,7 @@ impl WireVersion {
     pub(crate) fn protocol(self) -> &'static [u8] {
         match self {
             Self::V7 => b"pool-migrate/7",
+            Self::V8 => b"pool-migrate/8",
         }
     }
 }

@@ -7,7 +7,6 @@
 use crate::bus::{Devices, VIRTIO_BASE, VIRTIO_IRQ};
 use crate::config::MachineConfig;
 use crate::error::{MachineError, kvm, system};
-use crate::memory::{GuestRam, Memory};
 use crate::pci::{self, Doorbell, MessageSink, Msix, PciBus, Slot, VirtioFunction};
 use crate::slots::MemorySlots;
 use crate::virtio::mmio::{QUEUE_NOTIFY, WINDOW_BYTES};
@@ -18,6 +17,7 @@ use crate::virtio::{
 };
 use guest_io::serials::serials;
 use guest_io::{BlockBackend, DISKS_MAX, MachineBus, NICS_MAX, PciPositions, PortLink};
+use guest_memory::memory::{GuestRam, Memory};
 use guest_net::NetConfig;
 use kvm_bindings::kvm_msi;
 use kvm_ioctls::{IoEventAddress, NoDatamatch, VmFd};

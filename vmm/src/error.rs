@@ -1,10 +1,10 @@
 //! The error type for building and operating a virtual machine.
 
 use crate::boot_error::BootError;
-use crate::memory_error::MemoryError;
 use crate::pci::bus::SlotError;
 use crate::state::StateError;
 use bootdisk::DiskBootError;
+use guest_memory::MemoryError;
 use std::io;
 use std::time::Duration;
 use types::MachineVersion;

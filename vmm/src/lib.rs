@@ -1,8 +1,8 @@
-//! The KVM-based virtual machine monitor (VMM): guest memory, vCPUs, boot, devices, dirty page tracking, and state save
+//! The KVM-based virtual machine monitor (VMM): vCPUs, boot, devices, dirty page tracking, and state save
 //! and restore. This is a library; `poold-vm` is the process that runs it.
 //!
 //! ```text
-//!  Machine ─┬─ memory   one memfd; pages by dense index; bitmap of device writes
+//!  Machine ─┬─ memory   the crate `guest_memory`
 //!           ├─ vcpu     threads in KVM_RUN; stop, lease check
 //!           ├─ cpu      CPUID by machine version, registers at boot
 //!           ├─ bus      serial console, reset ports, virtio-mmio windows ┬─ virtio  disks on a `BlockBackend`, NICs on a tap, a guest agent's port
@@ -10,9 +10,7 @@
 //!           ├─ boot     PVH ELF, bzImage; or the kernel in the disk's own /boot
 //!           ├─ dirty    KVM's log, cleared range by range
 //!           ├─ activity page faults and CPU time of each vCPU
-//!           ├─ prefault allocates memory before a migration fills it
-//!           ├─ demand   post-copy: missing pages are fetched on first access
-//!           ├─ host     /dev/kvm and userfaultfd, opened before the process drops privileges
+//!           ├─ host     /dev/kvm, opened before the process drops privileges
 //!           └─ state    serialised machine state, without guest memory
 //! ```
 //! Invariants: no input from a guest, an operator or a peer causes a panic; while dirty logging is on, every write to
@@ -32,21 +30,15 @@ pub mod bus;
 mod cmos;
 mod config;
 mod cpu;
-pub mod demand;
 mod devices;
 mod dirty;
 mod error;
 mod exit;
 pub mod host;
-mod huge_pages;
 pub mod machine;
-pub mod memory;
-mod memory_error;
-mod memory_file;
 mod msr_access;
 mod msrs;
 pub mod pci;
-mod prefault;
 mod slots;
 pub mod state;
 mod state_error;
@@ -56,12 +48,8 @@ pub mod virtio;
 pub use activity::VcpuActivity;
 pub use boot::{BootConfig, BootError, DiskBootError};
 pub use config::MachineConfig;
-pub use demand::DemandPaging;
 pub use error::MachineError;
 pub use exit::GuestExit;
 pub use guest_io::Seed;
 pub use machine::Machine;
-pub use memory::Memory;
-pub use memory_error::MemoryError;
-pub use prefault::MemoryPrefaulter;
 pub use state::{MachineState, StateError};

@@ -2,8 +2,8 @@
 //! part is mapped only while it holds plugged memory, so that a guest can't use memory that it wasn't given.
 
 use crate::error::{MachineError, kvm};
-use crate::memory::Memory;
 use crate::virtio::memory_hotplug::PartMapper;
+use guest_memory::memory::Memory;
 use kvm_bindings::kvm_userspace_memory_region;
 use kvm_ioctls::VmFd;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

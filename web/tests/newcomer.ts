@@ -24,8 +24,7 @@ export class Newcomer {
     await this.#click(this.#labelled("Migrate"));
     await this.#click(this.#labelled("Migrate", this.#page.getByRole("dialog")));
     await this.#page.getByRole("heading", { name: new RegExp(`^${name} migrated to `) }).waitFor();
-    // Emulated guests run on q35, whose migrations have no memory verification.
-    if (!process.env.POOL_EMULATED) await this.#page.getByText(/Memory (sample )?verified/).waitFor();
+    await this.#page.getByText(/Memory (sample )?verified/).waitFor();
   }
 
   /** Gives a VM a new disk from the VM list, and waits until its page shows the disk. */

@@ -38,6 +38,8 @@ pub enum Feature {
     StuckProcesses,
     /// Private networks with the same transport and MTU share their probes.
     SharedProbes,
+    /// A q35 VM migrates by post-copy.
+    Q35PostCopy,
 }
 
 impl Feature {
@@ -58,7 +60,8 @@ impl Feature {
             | Self::PrivateTemplates
             | Self::SilentHosts
             | Self::StuckProcesses
-            | Self::SharedProbes => 8,
+            | Self::SharedProbes
+            | Self::Q35PostCopy => 8,
         }
     }
 }

@@ -361,7 +361,8 @@ impl PageHashes {
                 continue;
             }
             memory.read(page, &mut content)?;
-            if hash_page(&content) != *kept {
+            let found = hash_page(&content);
+            if found != *kept && !(found == ZERO_MARK && memory.drops_free_pages()) {
                 return Ok(Some(page));
             }
         }
@@ -389,6 +390,10 @@ pub trait HashedMemory: Sync {
     /// # Errors
     /// The VM's memory can't be read.
     fn read(&self, first: PageIndex, out: &mut [u8]) -> Result<(), VmError>;
+    /// See [`SourceVm::drops_free_pages`].
+    fn drops_free_pages(&self) -> bool {
+        false
+    }
 }
 
 /// Adapter that exposes the source VM's memory for hashing.
@@ -404,6 +409,9 @@ impl<V: SourceVm> HashedMemory for SourceMemory<'_, V> {
     }
     fn read(&self, first: PageIndex, out: &mut [u8]) -> Result<(), VmError> {
         self.0.read_pages(first, out)
+    }
+    fn drops_free_pages(&self) -> bool {
+        self.0.drops_free_pages()
     }
 }
 

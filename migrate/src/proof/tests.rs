@@ -113,3 +113,27 @@ fn hashing_stops_when_told() {
     let memory = Plain(vec![1; 2000 * PAGE_BYTES]);
     assert_eq!(hash_memory(&memory, 2, &AtomicBool::new(true)).unwrap(), None);
 }
+
+#[test]
+fn a_page_of_zeros_is_no_lost_write_only_where_free_pages_are_dropped() {
+    struct Ballooned(Plain);
+    impl HashedMemory for Ballooned {
+        fn page_count(&self) -> u64 {
+            self.0.page_count()
+        }
+        fn present(&self, range: Range<PageIndex>) -> Result<Vec<Range<PageIndex>>, VmError> {
+            self.0.present(range)
+        }
+        fn read(&self, first: PageIndex, out: &mut [u8]) -> Result<(), VmError> {
+            self.0.read(first, out)
+        }
+        fn drops_free_pages(&self) -> bool {
+            true
+        }
+    }
+    let mut memory = Ballooned(Plain(vec![7; 4 * PAGE_BYTES]));
+    let (sent, clean) = (PageHashes::of_sample(&memory, Sample::ALL).unwrap(), PageBitmap::new(4));
+    memory.0.0[PAGE_BYTES..2 * PAGE_BYTES + 1].fill(0);
+    assert_eq!(sent.first_changed(&memory, &clean).unwrap(), Some(PageIndex(2)));
+    assert_eq!(sent.first_changed(&memory.0, &clean).unwrap(), Some(PageIndex(1)));
+}

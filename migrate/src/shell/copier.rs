@@ -34,6 +34,11 @@ pub(super) trait SourceCopier: Send + 'static {
     /// Carries out a command that concerns the VM.
     fn execute(&mut self, command: SourceCommand, connection: Option<&Connection>);
 
+    /// See [`crate::SourceVm::needs_stream`].
+    fn needs_stream(&self) -> bool {
+        false
+    }
+
     /// Answers with the index of the memory that was sent, or drops `answer` if there is none.
     fn take_index(&self, _answer: oneshot::Sender<Option<Vec<u8>>>) {}
 }
@@ -66,6 +71,9 @@ pub(super) struct Shared {
 pub(super) trait TargetCopier: Send + 'static {
     /// Returns the queues to which connections deliver memory.
     fn inlet(&self) -> Inlet;
+
+    /// Prepares for the stream that follows an attempt with pages. The channel closes once no more pages are applied.
+    fn start_again(&mut self) -> oneshot::Receiver<()>;
 
     /// Carries out a command that concerns the VM.
     fn execute(&mut self, command: TargetCommand, connection: Option<&Connection>);

@@ -12,6 +12,7 @@ use super::{
     tls::agreed,
 };
 use crate::{
+    converge::Policy,
     machine::SourceVm,
     moment::Moment,
     proof::hash_bytes_per_s,
@@ -20,10 +21,11 @@ use crate::{
         SourceEvent, SourcePhase, SourceProgress, SourceSettings, Transfer,
     },
     stream::StreamSource,
-    wire::{Kept, STATE_BYTES_MAX, control},
+    wire::{Kept, STATE_BYTES_MAX, WireVersion, control},
 };
 use sockets::Pacing;
 use std::{
+    io,
     sync::{Arc, atomic::Ordering},
     time::{Duration, Instant},
 };
@@ -50,64 +52,58 @@ impl SourceTask {
         config: SourceConfig,
         vm: Arc<V>,
     ) -> Result<SourceHandle, SpawnError> {
-        let memory = (Transfer::Pages, vm.page_count(), vm.memory_pages());
-        Self::start(identity, config, memory, |config, context| PageSender::spawn(vm, config, context))
-    }
-
-    /// Like [`Self::spawn`], for a hypervisor that writes its own stream. It uses no memory
-    /// verification, whatever `config` says. The caller must refuse post-copy.
-    ///
-    /// # Errors
-    /// A thread could not be started.
-    pub fn spawn_stream<V: StreamSource>(
-        identity: Identity,
-        config: SourceConfig,
-        vm: Arc<V>,
-    ) -> Result<SourceHandle, SpawnError> {
-        let config = SourceConfig { proof: Proof::Skip, streams: config.connections, ..config };
-        let memory = (Transfer::Stream, vm.page_count(), vm.memory_pages());
-        Self::start(identity, config, memory, |config, context| {
-            StreamSender::spawn(vm, config.bandwidth_bytes_per_s, context)
+        Self::start(identity, config, |config, context| {
+            Ok((Method::pages(vm, Transfer::Pages, config, context)?, None))
         })
     }
 
-    fn start<C: SourceCopier>(
+    /// Like [`Self::spawn`], for a hypervisor in another process that shares its memory. It sends the hypervisor's `stream`
+    /// instead if there are no `pages`, if they [fail](SourceVm::needs_stream), or if the target has release 0.4. A stream has no memory verification, and the caller
+    /// must refuse post-copy for it.
+    ///
+    /// # Errors
+    /// A thread could not be started.
+    pub fn spawn_shared<V: SourceVm, S: StreamSource>(
         identity: Identity,
         config: SourceConfig,
-        (transfer, page_count, memory_pages): (Transfer, u64, MemoryPages),
-        copier: impl FnOnce(&SourceConfig, SourceContext) -> std::io::Result<C>,
+        pages: Option<Arc<V>>,
+        stream: Arc<S>,
+    ) -> Result<SourceHandle, SpawnError> {
+        Self::start(identity, config, |config, context| {
+            let stream = Method::stream(stream, config, context.clone())?;
+            let Some(vm) = pages else { return Ok((stream, None)) };
+            Ok((Method::pages(vm, Transfer::SharedMemory, config, context)?, Some(stream)))
+        })
+    }
+
+    /// `methods` returns the way to copy the VM, and the stream to fall back on.
+    fn start(
+        identity: Identity,
+        config: SourceConfig,
+        methods: impl FnOnce(&SourceConfig, SourceContext) -> io::Result<(Method, Option<Method>)>,
     ) -> Result<SourceHandle, SpawnError> {
         let (requests, requested) = mpsc::channel(QUEUE_REQUESTS);
         let (results, work) = mpsc::channel(QUEUE_EVENTS);
         let (sender, events_in) = mpsc::channel(QUEUE_EVENTS);
         let events = LinkEvents { events: sender, link: NO_LINK };
         let context = SourceContext { shared: Arc::default(), meter: Arc::default(), events, results };
-        let copier = copier(&config, context.clone()).map_err(SpawnError::Thread)?;
-        let settings = SourceSettings {
-            migration: config.migration,
-            vm: config.vm,
-            page_count,
-            streams: config.streams,
-            connections: config.connections,
-            policy: config.policy,
-            downtime_limit: config.downtime_limit,
-            proof: config.proof,
-            hash_bytes_per_s: hash_bytes_per_s(proof_threads()),
-            memory_pages,
-            transfer,
-        };
+        let (Method { settings, copier }, fallback) =
+            methods(&config, context.clone()).map_err(SpawnError::Thread)?;
         let (source, commands) = Source::start(settings, Moment::default());
         let (published, progress) = watch::channel(source.progress());
         let meter = context.meter.clone();
         let driver = Driver {
+            may_repeat: config.policy != Policy::PostCopy,
             identity,
             config,
             copier,
+            fallback,
             context,
             source,
             origin: Instant::now(),
             published,
             link: None,
+            replaced: None,
             link_number: NO_LINK,
             pacing: Pacing::on(),
             bytes_before: 0,
@@ -120,6 +116,57 @@ impl SourceTask {
     }
 }
 
+/// A way to copy a VM.
+struct Method {
+    settings: SourceSettings,
+    copier: Box<dyn SourceCopier>,
+}
+
+impl Method {
+    fn pages<V: SourceVm>(
+        vm: Arc<V>,
+        transfer: Transfer,
+        config: &SourceConfig,
+        context: SourceContext,
+    ) -> io::Result<Self> {
+        let hash_bytes_per_s = hash_bytes_per_s(proof_threads(&*vm));
+        let settings = config.settings(transfer, vm.page_count(), vm.memory_pages());
+        let copier = Box::new(PageSender::spawn(vm, config, context)?);
+        Ok(Self { settings: SourceSettings { hash_bytes_per_s, ..settings }, copier })
+    }
+
+    fn stream<V: StreamSource>(
+        vm: Arc<V>,
+        config: &SourceConfig,
+        context: SourceContext,
+    ) -> io::Result<Self> {
+        let settings = config.settings(Transfer::Stream, vm.page_count(), vm.memory_pages());
+        let copier = Box::new(StreamSender::spawn(vm, config.bandwidth_bytes_per_s, context)?);
+        Ok(Self {
+            settings: SourceSettings { proof: Proof::Skip, streams: config.connections, ..settings },
+            copier,
+        })
+    }
+}
+
+impl SourceConfig {
+    fn settings(&self, transfer: Transfer, page_count: u64, memory_pages: MemoryPages) -> SourceSettings {
+        SourceSettings {
+            migration: self.migration,
+            vm: self.vm,
+            page_count,
+            streams: self.streams,
+            connections: self.connections,
+            policy: self.policy,
+            downtime_limit: self.downtime_limit,
+            proof: self.proof,
+            hash_bytes_per_s: hash_bytes_per_s(1),
+            memory_pages,
+            transfer,
+        }
+    }
+}
+
 /// Reply channel of the request that is being handled.
 enum Answer {
     None,
@@ -129,15 +176,19 @@ enum Answer {
     Reclaimed(oneshot::Sender<Result<(), ReclaimRefused>>),
 }
 
-struct Driver<C> {
+struct Driver {
     identity: Identity,
     config: SourceConfig,
-    copier: C,
+    copier: Box<dyn SourceCopier>,
+    fallback: Option<Method>,
+    /// Whether the policy allows the stream, and nobody has ended the migration.
+    may_repeat: bool,
     context: SourceContext,
     source: Source,
     origin: Instant,
     published: watch::Sender<SourceProgress>,
     link: Option<Link>,
+    replaced: Option<Link>,
     link_number: LinkNumber,
     pacing: Pacing,
     /// Bytes sent on this migration's earlier connections to the target.
@@ -146,7 +197,7 @@ struct Driver<C> {
     answer: Answer,
 }
 
-impl<C: SourceCopier> Driver<C> {
+impl Driver {
     async fn run(
         mut self,
         commands: Vec<SourceCommand>,
@@ -212,14 +263,34 @@ impl<C: SourceCopier> Driver<C> {
             let cpu = self.context.meter.total();
             self.source.handle(now, SourceEvent::Progress { link_bytes, pages_remaining, cpu });
         }
+        self.may_repeat &= !matches!(event, SourceEvent::Cancel | SourceEvent::Outcome(_));
         for command in self.source.handle(now, event) {
             self.execute(command, linked);
+        }
+        if let SourcePhase::Aborted { cause } = self.source.phase()
+            && self.will_repeat()
+        {
+            tracing::warn!(migration = %self.config.migration, %cause, "repeating the attempt with the plain stream");
+            self.fall_back().into_iter().for_each(|command| self.execute(command, linked));
         }
         let progress = self.source.progress();
         if progress.phase != self.published.borrow().phase {
             tracing::info!(migration = %self.config.migration, phase = ?progress.phase, "migration source");
         }
         self.published.send_replace(progress);
+    }
+
+    /// Starts again with the stream, if there is one. Returns the first commands.
+    fn fall_back(&mut self) -> Vec<SourceCommand> {
+        let Some(method) = self.fallback.take() else { return Vec::new() };
+        let (source, commands) = Source::start(method.settings, Moment(self.origin.elapsed()));
+        (self.source, self.copier) = (source, method.copier);
+        commands
+    }
+
+    /// Returns whether this attempt is being aborted only to be repeated with the stream.
+    fn will_repeat(&self) -> bool {
+        self.may_repeat && self.fallback.is_some() && self.copier.needs_stream()
     }
 
     fn request(&mut self, request: Request) -> Option<SourceEvent> {
@@ -261,9 +332,18 @@ impl<C: SourceCopier> Driver<C> {
     fn linked(&mut self, link: Link) -> SourceEvent {
         let version = agreed(&link.connection);
         tracing::info!(migration = %self.config.migration, version = version.number(), "agreed with the target");
+        if version == WireVersion::V7 && self.source.phase() == SourcePhase::Connecting {
+            // The new state machine only asks for this link.
+            self.fall_back();
+        }
         if let Some(old) = self.link.replace(link) {
             self.bytes_before += old.bytes_sent();
-            old.close("another link follows");
+            if self.source.phase() == SourcePhase::Connecting {
+                // The target closes the link of the first attempt when it has this one.
+                self.replaced = Some(old);
+            } else {
+                old.close("another link follows");
+            }
         }
         SourceEvent::Connected(version)
     }
@@ -274,6 +354,8 @@ impl<C: SourceCopier> Driver<C> {
             SourceCommand::Send(message) => self.send(control::encode(&message)),
             SourceCommand::OpenBulk { ports, kept } => self.open_bulk(ports, kept),
             SourceCommand::SendState => self.send_state(),
+            // The target would fail if the link closed. The next one replaces it.
+            SourceCommand::CloseLink { .. } if self.will_repeat() => {}
             SourceCommand::CloseLink { why } => {
                 if let Some(link) = &self.link {
                     link.close(&why);
@@ -357,6 +439,7 @@ impl<C: SourceCopier> Driver<C> {
     }
 
     async fn close(&mut self) {
+        self.replaced.take().inspect(|link| link.close("ended by the source"));
         if let Some(link) = self.link.take() {
             link.close("ended by the source");
             // Keep the runtime alive until the close packet has been sent; otherwise the target waits for its idle

@@ -22,7 +22,10 @@ use tokio::sync::{mpsc, oneshot};
 use types::PageIndex;
 
 /// Returns the number of threads that hash memory while the VM is paused.
-pub(super) fn proof_threads() -> usize {
+pub(super) fn proof_threads(vm: &impl SourceVm) -> usize {
+    if vm.drops_free_pages() {
+        return 1;
+    }
     std::thread::available_parallelism().map_or(1, usize::from)
 }
 
@@ -72,6 +75,7 @@ impl<V: SourceVm> SourceCopier for PageSender<V> {
 
     fn execute(&mut self, command: SourceCommand, connection: Option<&Connection>) {
         match command {
+            SourceCommand::Describe => self.job(Job::Describe),
             SourceCommand::StartTracking => self.job(Job::StartTracking),
             SourceCommand::SendRound { round, scope } => self.job(Job::SendRound { round, scope }),
             SourceCommand::FetchDirty => self.job(Job::FetchDirty),
@@ -81,13 +85,20 @@ impl<V: SourceVm> SourceCopier for PageSender<V> {
             SourceCommand::Throttle(percents) => self.job(Job::Throttle(percents)),
             SourceCommand::Pause(mode) => self.pause(mode),
             SourceCommand::SaveState => self.job(Job::SaveState),
-            SourceCommand::HashMemory(Proof::Full) => self.hash_memory(),
+            SourceCommand::HashMemory(Proof::Full) if !self.vm.drops_free_pages() => self.hash_memory(),
             SourceCommand::HashMemory(_) => self.job(Job::Prove),
-            SourceCommand::CancelWork => self.context.shared.is_cancelled.store(true, Ordering::Relaxed),
+            SourceCommand::CancelWork => {
+                self.context.shared.is_cancelled.store(true, Ordering::Relaxed);
+                self.vm.interrupt();
+            }
             SourceCommand::Resume => self.resume(),
             SourceCommand::StopTracking => self.job(Job::StopTracking),
             other => unreachable!("{other:?} is no command for a page transfer"),
         }
+    }
+
+    fn needs_stream(&self) -> bool {
+        self.vm.needs_stream()
     }
 
     fn take_index(&self, answer: oneshot::Sender<Option<Vec<u8>>>) {
@@ -188,7 +199,7 @@ impl<V: SourceVm> PageSender<V> {
         let meter = self.context.meter.clone();
         tokio::task::spawn_blocking(move || {
             let _counted = meter.count();
-            let event = match hash_memory(&SourceMemory(&*vm), proof_threads(), &shared.is_cancelled) {
+            let event = match hash_memory(&SourceMemory(&*vm), proof_threads(&*vm), &shared.is_cancelled) {
                 Ok(Some(proof)) => SourceEvent::MemoryHashed(proof),
                 Ok(None) => return,
                 Err(error) => SourceEvent::VmFailed { error: error.to_string() },

@@ -17,7 +17,7 @@ use crate::{
     rate::TokenBucket,
     source::{Proof, SourceEvent},
     unsent::Unsent,
-    wire::{BatchBuffers, BatchWriter, PageFrame, batch::Round},
+    wire::{BatchBuffers, BatchWriter, LAUNCH_BYTES_MAX, PageFrame, batch::Round},
 };
 use bytes::Bytes;
 use std::{
@@ -43,6 +43,7 @@ pub(super) enum Job {
     UseRetainedImage(Box<RetainedPages>),
     /// Builds an index of the hashes of the pages that were sent to the target, for use in a return migration.
     TakeIndex(oneshot::Sender<Option<Vec<u8>>>),
+    Describe,
     StartTracking,
     FetchDirty,
     ListMissing,
@@ -98,9 +99,8 @@ impl<V: SourceVm> Worker<V> {
         };
         let dirty = PageBitmap::new(vm.page_count());
         let sample = config.proof.sample(vm.page_count(), config.migration);
-        // Record page hashes during pre-copy only for sampled verification. Full verification hashes all memory after
-        // the pause.
-        let sample = sample.filter(|_| config.proof == Proof::Sampled);
+        // Full verification hashes all memory after the pause instead, unless it must tell a dropped page from a lost write.
+        let sample = sample.filter(|_| config.proof == Proof::Sampled || vm.drops_free_pages());
         let hashes = sample.map(|sample| PageHashes::sampled(vm.page_count(), sample));
         let held = TargetContents::new(hashes, VERSIONS_BYTES)
             .with_duplicate_detection(vm.page_count(), random_key());
@@ -134,6 +134,7 @@ impl<V: SourceVm> Worker<V> {
                 return None;
             }
             Job::TakeIndex(answer) => {
+                self.vm.trim();
                 let hashes = PageHashes::of(&SourceMemory(&*self.vm), index::PAGES_MAX).unwrap_or_else(|error| {
                     tracing::warn!(%error, "can't read the source's memory; no image is retained for a return migration");
                     None
@@ -156,6 +157,13 @@ impl<V: SourceVm> Worker<V> {
                 }
                 JobResult::Event(SourceEvent::TrackingStopped)
             }
+            Job::Describe => match self.vm.describe() {
+                Ok(description) if description.len() > LAUNCH_BYTES_MAX => {
+                    failed(&format!("the VM's description exceeds the limit of {LAUNCH_BYTES_MAX} bytes"))
+                }
+                Ok(description) => JobResult::Event(SourceEvent::Described(description)),
+                Err(error) => failed(&error),
+            },
             Job::StartTracking => match self.vm.start_dirty_tracking() {
                 Ok(since) => {
                     self.since = since;
@@ -164,6 +172,9 @@ impl<V: SourceVm> Worker<V> {
                 Err(error) => failed(&error),
             },
             Job::FetchDirty => match self.fetch_dirty() {
+                Ok(()) if self.vm.has_paused() => {
+                    JobResult::Event(SourceEvent::PausedUnasked { pages: self.dirty.count() })
+                }
                 Ok(()) => {
                     let (pages, vcpus) = (self.dirty.count(), self.vm.vcpu_activity());
                     JobResult::Event(SourceEvent::DirtyFetched { pages, vcpus })

@@ -59,6 +59,13 @@ pub struct TargetConfig {
     pub kept: Option<RetainedPages>,
 }
 
+impl TargetConfig {
+    fn settings(&self, page_count: u64) -> TargetSettings {
+        let kept = if self.kept.is_some() { Kept::Image } else { Kept::Nothing };
+        TargetSettings { migration: self.migration, vm: self.vm, page_count, kept }
+    }
+}
+
 /// An event, and the channel that confirms its receipt.
 type Request = (TargetEvent, oneshot::Sender<()>);
 
@@ -141,37 +148,36 @@ impl TargetTask {
         mut config: TargetConfig,
         vm: Arc<V>,
     ) -> Result<TargetHandle, SpawnError> {
+        let target = Target::new(config.settings(vm.page_count()));
         let (rehash, image) = (config.rehash, config.kept.take());
-        let kept = if image.is_some() { Kept::Image } else { Kept::Nothing };
-        Self::start(identity, config, vm.page_count(), kept, |context| {
-            PageReceiver::new(vm, rehash, image, context)
-        })
+        Self::start(identity, config, target, |context| PageReceiver::new(vm, rehash, image, context))
     }
 
-    /// Like [`Self::listen`], for a hypervisor that loads its own stream. Retained memory is not used.
+    /// Like [`Self::listen`], for a hypervisor in another process. The source chooses between `pages` and `stream`.
     ///
     /// # Errors
     /// The address can't be listened on, or a thread could not be started.
-    pub fn listen_stream<V: StreamTarget>(
+    pub fn listen_shared<V: TargetVm, S: StreamTarget>(
         identity: Identity,
-        config: TargetConfig,
-        vm: Arc<V>,
+        mut config: TargetConfig,
+        pages: Arc<V>,
+        stream: Arc<S>,
     ) -> Result<TargetHandle, SpawnError> {
-        Self::start(identity, config, vm.page_count(), Kept::Nothing, |context| {
-            StreamReceiver::new(vm, context)
+        let target = Target::of_hypervisor(config.settings(pages.page_count()), stream.page_count());
+        let (rehash, image) = (config.rehash, config.kept.take());
+        Self::start(identity, config, target, |context| {
+            let pages = PageReceiver::new(pages, rehash, image, context.clone());
+            StreamReceiver::new(stream, pages, context)
         })
     }
 
     fn start<C: TargetCopier>(
         identity: Identity,
         config: TargetConfig,
-        page_count: u64,
-        kept: Kept,
+        target: Target,
         copier: impl FnOnce(TargetContext) -> C,
     ) -> Result<TargetHandle, SpawnError> {
         let (requests, requested) = mpsc::channel(QUEUE_REQUESTS);
-        let settings = TargetSettings { migration: config.migration, vm: config.vm, page_count, kept };
-        let target = Target::new(settings);
         let (published, phase) = watch::channel(target.phase());
         let (published_handover, handover) = watch::channel(None);
         let (bound, is_bound) = std::sync::mpsc::channel();
@@ -219,6 +225,17 @@ impl TargetTask {
     }
 }
 
+/// Discards the events of an abandoned attempt until it has `ended`. The next attempt would take them for its own.
+async fn discard_events<E>(events: &mut mpsc::Receiver<E>, mut ended: oneshot::Receiver<()>) {
+    loop {
+        tokio::select! {
+            _ = &mut ended => break,
+            _ = events.recv() => {}
+        }
+    }
+    while events.try_recv().is_ok() {}
+}
+
 struct Driver<C> {
     copier: C,
     context: TargetContext,
@@ -261,6 +278,10 @@ impl<C: TargetCopier> Driver<C> {
                     event
                 }
                 Some(connection) = connections.recv() => {
+                    if let Some(old) = self.link.take_if(|_| self.target.start_again()) {
+                        old.connection.close(0_u8.into(), b"the source starts again");
+                        discard_events(&mut events, self.copier.start_again()).await;
+                    }
                     self.connected(connection);
                     continue;
                 }
@@ -271,8 +292,8 @@ impl<C: TargetCopier> Driver<C> {
         self.close(&endpoint).await;
     }
 
-    /// Accepts the migration source's first authenticated connection. Later ones are rejected, except during post-copy,
-    /// where they replace the existing connection.
+    /// Accepts the migration source's first authenticated connection. Later ones are rejected, except during post-copy
+    /// and for a second attempt, where they replace the existing connection.
     fn connected(&mut self, connection: quinn::Connection) {
         if let Some(old) = self.link.take() {
             if !self.may_rejoin {

@@ -57,6 +57,8 @@ pub(super) enum ApplyJob {
     ListMissing,
     /// Pauses the vCPUs while missing post-copy pages can't be fetched from the source, and resumes them once they can.
     Starve(PageSupply),
+    /// Ends the apply thread, which drops this channel.
+    End(tokio::sync::oneshot::Sender<()>),
 }
 
 /// The target's connection to the authenticated source.
@@ -122,9 +124,10 @@ impl Link {
 
 /// Destination of the memory that a connection receives.
 #[derive(Clone)]
-pub(super) enum Inlet {
-    Pages(Batches),
-    Stream(StreamInlet),
+pub(super) struct Inlet {
+    pub(super) pages: Batches,
+    /// Only a hypervisor takes a stream.
+    pub(super) stream: Option<StreamInlet>,
 }
 
 /// Queues that carry a hypervisor's stream to its relay.
@@ -192,7 +195,7 @@ pub(super) fn listen_bulk(
         };
         accepting.abort();
         if let Some(connection) = connection {
-            if let Inlet::Stream(inlet) = &bulk.inlet
+            if let Some(inlet) = &bulk.inlet.stream
                 && let Some(queues) = inlet.stripes.get()
             {
                 endpoint::size_receive_window(&connection, queues.len() as u8);
@@ -282,19 +285,22 @@ impl From<ReadExactError> for StreamError {
 async fn serve_stream(
     mut stream: RecvStream,
     events: &LinkEvents<TargetEvent>,
-    inlet: Inlet,
+    Inlet { pages: mut batches, stream: inlet }: Inlet,
     taken: &AtomicU32,
 ) -> Result<(), StreamError> {
     let mut kind = [0];
     stream.read_exact(&mut kind).await?;
     match (StreamKind::from_byte(kind[0])?, inlet) {
-        (StreamKind::Hypervisor, Inlet::Stream(inlet)) => {
+        (StreamKind::Hypervisor, Some(inlet)) => {
             let layout = read_head(&mut stream, "machine layout").await?;
             inlet.head.try_send((layout, stream)).map_err(|_| WireError::StreamIndex { index: 0 }.into())
         }
-        (StreamKind::Hypervisor | StreamKind::Stripe, Inlet::Pages(_))
-        | (StreamKind::Bulk | StreamKind::Urgent, Inlet::Stream(_)) => Err(WireError::OtherEngine.into()),
-        (StreamKind::Stripe, Inlet::Stream(inlet)) => {
+        (StreamKind::Hypervisor | StreamKind::Stripe, None) => Err(WireError::OtherEngine.into()),
+        // Only a greeting without `Launch` sets the stripes.
+        (StreamKind::Bulk | StreamKind::Urgent, Some(inlet)) if inlet.stripes.get().is_some() => {
+            Err(WireError::OtherEngine.into())
+        }
+        (StreamKind::Stripe, Some(inlet)) => {
             let index = read_index(&mut stream, taken).await?;
             let queue = inlet.stripes.get().and_then(|queues| queues.get(usize::from(index)));
             let queue = queue.ok_or(WireError::StreamIndex { index })?;
@@ -302,7 +308,7 @@ async fn serve_stream(
             while queue.send(read_batch(&mut reader).await?).await.is_ok() {}
             Ok(())
         }
-        (StreamKind::Bulk, Inlet::Pages(mut batches)) => {
+        (StreamKind::Bulk, _) => {
             let index = read_index(&mut stream, taken).await?;
             let mut reader = StreamReader::new(stream);
             loop {
@@ -315,7 +321,7 @@ async fn serve_stream(
                 }
             }
         }
-        (StreamKind::Urgent, Inlet::Pages(batches)) => {
+        (StreamKind::Urgent, _) => {
             let mut reader = StreamReader::new(stream);
             loop {
                 let is_queued = batches.urgent.send(read_batch(&mut reader).await?).await.is_ok();

@@ -19,7 +19,7 @@ use crate::{
 };
 use quinn::Connection;
 use std::sync::Arc;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, oneshot};
 
 /// Pseudo stream index for urgent post-copy pages, outside the range of the bulk streams. Only post-copy frames, which
 /// ignore the index, are accepted with it.
@@ -45,11 +45,28 @@ pub(super) struct PageReceiver<V> {
 
 impl<V: TargetVm> TargetCopier for PageReceiver<V> {
     fn inlet(&self) -> Inlet {
-        Inlet::Pages(self.batches.clone())
+        Inlet { pages: self.batches.clone(), stream: None }
+    }
+
+    fn start_again(&mut self) -> oneshot::Receiver<()> {
+        let (applying, ended) = oneshot::channel();
+        if self.queued.take().is_none() {
+            self.job(ApplyJob::End(applying));
+        }
+        ended
     }
 
     fn execute(&mut self, command: TargetCommand, connection: Option<&Connection>) {
         match command {
+            TargetCommand::Launch(description) => {
+                let (vm, events) = (self.vm.clone(), self.context.events.clone());
+                tokio::task::spawn_blocking(move || {
+                    if let Err(error) = vm.launch(&description) {
+                        let failure = TargetFailure::State { error: error.to_string() };
+                        let _ = events.blocking_send(TargetEvent::Failed(failure));
+                    }
+                });
+            }
             TargetCommand::Receive { streams, hashes, .. } => self.receive(streams, hashes, connection),
             TargetCommand::LoadState(bytes) => {
                 let vm = self.vm.clone();
@@ -117,6 +134,9 @@ fn apply_jobs<V: TargetVm>(
     (events, waits): (&LinkEvents<TargetEvent>, &Arc<FaultWaits>),
 ) {
     while let Some(job) = jobs.blocking_recv() {
+        if let ApplyJob::End(applying) = job {
+            return drop(applying);
+        }
         // Apply the post-copy pages that the guest has faulted on first, ahead of the job that was just received.
         let passing = std::iter::from_fn(|| urgent.try_recv().ok());
         let passing = passing.map(|batch| ApplyJob::Batch { stream: URGENT_STREAM, batch });
@@ -147,11 +167,17 @@ fn apply_job<V: TargetVm>(
         vec![TargetEvent::Failed(TargetFailure::Pages { error: error.to_string() })]
     };
     match job {
-        ApplyJob::Urgent => Vec::new(),
+        ApplyJob::Urgent | ApplyJob::End(_) => Vec::new(),
         ApplyJob::Batch { stream, batch } => match apply_batch(vm, applier, stream, batch, waits) {
             Ok(_) if applier.has_filled() => {
                 vm.end_on_demand();
                 vec![TargetEvent::Filled]
+            }
+            Ok(rounds)
+                if !rounds.is_empty()
+                    && let Err(error) = vm.end_round() =>
+            {
+                failed(&error)
             }
             Ok(rounds) => rounds.into_iter().map(|round| TargetEvent::RoundApplied { round }).collect(),
             Err(error) => failed(&error),

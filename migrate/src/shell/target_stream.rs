@@ -19,30 +19,36 @@ use std::{
     io::{self, IoSlice},
     sync::Arc,
 };
-use tokio::{io::AsyncWriteExt as _, net::UnixStream, sync::mpsc, task::spawn_blocking};
+use tokio::{
+    io::AsyncWriteExt as _,
+    net::UnixStream,
+    sync::{mpsc, oneshot},
+    task::spawn_blocking,
+};
 
-pub(super) struct StreamReceiver<V> {
+/// Receives the stream, unless the source announces pages.
+pub(super) struct StreamReceiver<V, P> {
     vm: Arc<V>,
+    pages: P,
+    takes_pages: bool,
     context: TargetContext,
     inlet: StreamInlet,
     streams: Option<mpsc::Receiver<(Vec<u8>, RecvStream)>>,
 }
 
-impl<V: StreamTarget> StreamReceiver<V> {
-    pub(super) fn new(vm: Arc<V>, context: TargetContext) -> Self {
+impl<V: StreamTarget, P> StreamReceiver<V, P> {
+    pub(super) fn new(vm: Arc<V>, pages: P, context: TargetContext) -> Self {
         let (head, streams) = mpsc::channel(1);
         let inlet = StreamInlet { head, stripes: Arc::default() };
-        Self { vm, context, inlet, streams: Some(streams) }
+        Self { vm, pages, takes_pages: false, context, inlet, streams: Some(streams) }
     }
 
     fn receive(&mut self, connections: u8) {
         let Some(mut streams) = self.streams.take() else { return };
         let (vm, TargetContext { events, meter, .. }) = (self.vm.clone(), self.context.clone());
-        let stripes = (connections > 1).then(|| {
-            let (senders, queues) = (0..connections).map(|_| mpsc::channel(1)).unzip();
-            self.inlet.stripes.get_or_init(|| senders);
-            StripeReader(queues)
-        });
+        let (senders, queues) = (0..connections).map(|_| mpsc::channel(1)).unzip();
+        self.inlet.stripes.get_or_init(|| senders);
+        let stripes = (connections > 1).then_some(StripeReader(queues));
         tokio::spawn(async move {
             let report = events.clone();
             let failure = |error: String| TargetEvent::Failed(TargetFailure::State { error });
@@ -94,13 +100,20 @@ async fn write_all(socket: &mut UnixStream, mut pieces: Pieces) -> io::Result<()
     Ok(())
 }
 
-impl<V: StreamTarget> TargetCopier for StreamReceiver<V> {
+impl<V: StreamTarget, P: TargetCopier> TargetCopier for StreamReceiver<V, P> {
     fn inlet(&self) -> Inlet {
-        Inlet::Stream(self.inlet.clone())
+        Inlet { stream: Some(self.inlet.clone()), ..self.pages.inlet() }
+    }
+
+    fn start_again(&mut self) -> oneshot::Receiver<()> {
+        self.takes_pages = false;
+        self.pages.start_again()
     }
 
     fn execute(&mut self, command: TargetCommand, connection: Option<&Connection>) {
+        self.takes_pages |= matches!(command, TargetCommand::Launch(_));
         match command {
+            command if self.takes_pages => self.pages.execute(command, connection),
             TargetCommand::Receive { connections, .. } => {
                 if let Some(connection) = connection {
                     endpoint::size_receive_window(connection, connections);

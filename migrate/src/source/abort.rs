@@ -34,11 +34,13 @@ impl Source {
     /// Starts aborting the migration. Once the commit is proposed, only the pool's decision to abort may trigger this.
     /// After the commit, only the source's reclaim of the VM may.
     pub(super) fn abort(&mut self, cause: AbortCause) -> Vec<SourceCommand> {
-        let is_stream = self.settings.transfer == Transfer::Stream;
+        let has_hypervisor = self.settings.transfer != Transfer::Pages;
         let (step, mut commands) = match &self.state {
-            State::Pausing { .. } if is_stream => (Step::WaitingForPause, vec![SourceCommand::CancelWork]),
+            State::Pausing { .. } if has_hypervisor => {
+                (Step::WaitingForPause, vec![SourceCommand::CancelWork])
+            }
             // A hypervisor may pause the VM by itself at any time during pre-copy.
-            State::Copying(_) if is_stream => {
+            State::Copying(_) if has_hypervisor => {
                 (Step::Resuming, vec![SourceCommand::CancelWork, SourceCommand::Resume])
             }
             State::Pausing { .. } => (Step::WaitingForPause, Vec::new()),

@@ -8,7 +8,7 @@ use crate::{
     moment::Moment,
     proof::MemoryProof,
     stats::FaultStats,
-    wire::{FinalTransfer, Kept, ToSource, ToTarget, batch::Round},
+    wire::{FinalTransfer, Kept, ToSource, ToTarget, WireVersion, batch::Round},
 };
 use std::time::Duration;
 
@@ -43,6 +43,19 @@ impl Source {
                 self.on_resumed(now, ResumedParts { activate, resume })
             }
         }
+    }
+
+    pub(super) fn hello(&self, version: WireVersion) -> SourceCommand {
+        let settings = &self.settings;
+        SourceCommand::Send(ToTarget::Hello {
+            version: version.number(),
+            migration: settings.migration,
+            vm: settings.vm,
+            page_count: settings.page_count,
+            streams: settings.streams,
+            connections: settings.connections,
+            proof: settings.proof.sample(settings.page_count, settings.migration),
+        })
     }
 
     fn on_welcome(&mut self, ports: Vec<u16>, kept: Kept) -> Vec<SourceCommand> {
@@ -105,7 +118,7 @@ impl Source {
         self.stats.memory_hash = stop.memory_hash;
         self.stats.memory_hash_is_full = stop.memory_hash.is_some() && self.settings.proof == Proof::Full;
         self.stats.downtime = stop.timeline.parts(None);
-        let mut commands = self.begin_serving(&mut stop);
+        let mut commands = if stop.serving.is_serving { Vec::new() } else { self.begin_serving(&mut stop) };
         self.enter(State::Ready { stop: stop.clone() });
         if self.handing.is_chosen {
             commands.extend(self.release(now, stop));

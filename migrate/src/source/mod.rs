@@ -33,6 +33,7 @@ mod downtime;
 mod handover;
 mod messages;
 mod post_copy;
+mod shared_memory;
 mod stream;
 #[cfg(test)]
 mod tests;
@@ -321,6 +322,11 @@ impl Source {
             SourceEvent::TrackingStarted => self.begin_round(now, Round(1), RoundScope::Everything),
             SourceEvent::RoundSent(totals) => self.on_round_sent(now, totals),
             SourceEvent::DirtyFetched { pages, vcpus } => self.on_dirty_fetched(now, pages, vcpus),
+            SourceEvent::Described(description) => self.on_described(description),
+            SourceEvent::PausedUnasked { pages } => self.on_paused_unasked(now, pages),
+            SourceEvent::Paused(facts) if self.settings.transfer == Transfer::SharedMemory => {
+                self.on_paused(facts, |_, facts| Timeline::paused(Moment::default(), now, facts))
+            }
             SourceEvent::Paused(facts) => {
                 self.on_paused(facts, |asked, facts| Timeline::paused(asked, now, facts))
             }
@@ -368,16 +374,10 @@ impl Source {
     fn on_connected(&mut self, version: WireVersion) -> Vec<SourceCommand> {
         let State::Connecting { deadline } = self.state else { return self.on_connected_again() };
         self.enter(State::Greeting { deadline, is_welcome: false });
-        let settings = &self.settings;
-        vec![SourceCommand::Send(ToTarget::Hello {
-            version: version.number(),
-            migration: settings.migration,
-            vm: settings.vm,
-            page_count: settings.page_count,
-            streams: settings.streams,
-            connections: settings.connections,
-            proof: settings.proof.sample(settings.page_count, settings.migration),
-        })]
+        match self.settings.transfer {
+            Transfer::SharedMemory => vec![SourceCommand::Describe],
+            Transfer::Pages | Transfer::Stream => vec![self.hello(version)],
+        }
     }
 
     fn begin_round(&mut self, now: Moment, round: Round, scope: RoundScope) -> Vec<SourceCommand> {
@@ -395,7 +395,7 @@ impl Source {
         }));
         self.stats.rounds = round.0;
         match self.settings.transfer {
-            Transfer::Pages => vec![SourceCommand::SendRound { round, scope }],
+            Transfer::Pages | Transfer::SharedMemory => vec![SourceCommand::SendRound { round, scope }],
             Transfer::Stream => vec![self.stream_limits()],
         }
     }

@@ -6,7 +6,7 @@
 //!                                                 ▼                  │ bulk streams open: serve what is missing
 //!                                  wait ─▶ connect ─▶ rejoin ─▶ missing … missing
 //! ```
-//! Pages are served from `Ready` on, so most of them are transferred while the commit is being agreed. The source keeps
+//! Pages are served from `Ready` or the first fault on, so most of them are transferred while the commit is being agreed. The source keeps
 //! the VM's memory unchanged until the target confirms that it has all pages.
 
 use super::{CONNECT_TIMEOUT, PostCopyProgress, Source, SourceCommand, State, Switchover};
@@ -54,6 +54,7 @@ impl Source {
             {
                 Some(&mut stop.serving)
             }
+            State::Finishing { stop } if stop.serving.is_serving => Some(&mut stop.serving),
             _ => None,
         }
     }
@@ -61,6 +62,18 @@ impl Source {
     pub(super) fn on_need(&mut self, page: PageIndex) -> Vec<SourceCommand> {
         let page_count = self.settings.page_count;
         self.stats.pages.faulted += 1;
+        // A hypervisor reads guest memory while it loads the state. Its first fault shows that the target takes pages.
+        if let State::Finishing { stop } = &self.state
+            && stop.serving.missing.is_some()
+            && !stop.serving.is_serving
+            && page.0 < page_count
+        {
+            let mut stop = stop.clone();
+            stop.serving.requested.push(page);
+            let commands = self.begin_serving(&mut stop);
+            self.state = State::Finishing { stop };
+            return commands;
+        }
         match self.serving() {
             Some(serving) if page.0 < page_count => {
                 if serving.is_serving {

@@ -28,7 +28,7 @@ impl SourceSettings {
     pub(super) fn greeting_timeout(&self) -> Duration {
         let cleared = if self.memory_pages.is_huge() { self.page_count } else { 0 };
         match self.transfer {
-            Transfer::Pages => CONNECT_TIMEOUT,
+            Transfer::Pages | Transfer::SharedMemory => CONNECT_TIMEOUT,
             Transfer::Stream => {
                 CONNECT_TIMEOUT + LAUNCH_TIMEOUT + Duration::from_secs(cleared / CLEARED_PAGES_PER_S)
             }
@@ -57,7 +57,7 @@ impl Source {
     /// Returns the number under which the target knows the current round.
     pub(super) fn wire_round(&self) -> Round {
         match self.settings.transfer {
-            Transfer::Pages => Round(self.stats.rounds),
+            Transfer::Pages | Transfer::SharedMemory => Round(self.stats.rounds),
             Transfer::Stream => STREAM_ROUND,
         }
     }

@@ -391,3 +391,46 @@ fn a_stream_escalates_by_its_policy_and_waits_for_each_throttle() {
     let (limits, end) = stream_without_converging(Policy::MustFinish);
     assert_eq!((limits.len(), end), (1, vec![SourceCommand::Pause(crate::PauseMode::Drain)]));
 }
+
+/// Returns the source of a hypervisor that shares its memory, after a first round of one second.
+fn sharing_memory(policy: Policy) -> Source {
+    let (mut source, _) =
+        Source::start(SourceSettings { policy, transfer: Transfer::SharedMemory, ..new().settings }, at(0));
+    assert_eq!(source.handle(at(0), SourceEvent::Connected(WireVersion::NEWEST)), [SourceCommand::Describe]);
+    let greeting = source.handle(at(0), SourceEvent::Described(vec![9]));
+    assert_eq!(greeting, [SourceCommand::Send(ToTarget::Launch(vec![9])), source.hello(WireVersion::NEWEST)]);
+    message(&mut source, 0, ToSource::Welcome { ports: Vec::new(), kept: Kept::Nothing });
+    source.handle(at(0), SourceEvent::BulkOpened);
+    source.handle(at(0), SourceEvent::TrackingStarted);
+    source.handle(at(1000), SourceEvent::RoundSent(totals(100)));
+    message(&mut source, 1000, ToSource::RoundReceived { round: Round(1) });
+    source
+}
+
+#[test]
+fn a_hypervisor_that_has_paused_is_never_left_waiting() {
+    let mut source = sharing_memory(Policy::Gentle);
+    let commands = source.handle(at(1001), SourceEvent::PausedUnasked { pages: 100 });
+    assert_eq!(commands, [SourceCommand::Pause(crate::PauseMode::Drain)]);
+    assert!(
+        sharing_memory(Policy::Gentle).handle(at(1001), SourceEvent::Cancel).contains(&SourceCommand::Resume)
+    );
+}
+
+#[test]
+fn post_copy_serves_a_fault_before_the_target_is_ready() {
+    let (mut source, page) = (sharing_memory(Policy::PostCopy), PageIndex(3));
+    source.handle(at(1001), SourceEvent::DirtyFetched { pages: 100, vcpus: Vec::new() });
+    source.handle(at(1002), SourceEvent::Paused(PausedVm::default()));
+    source.handle(at(1003), SourceEvent::StateSaved { bytes: 5 });
+    source.handle(at(1004), SourceEvent::MissingListed(PageBitmap::new(100)));
+    let first = message(&mut source, 1005, ToSource::Need { page });
+    assert!(
+        matches!(first[..], [SourceCommand::Serve { .. }, SourceCommand::SendUrgent { .. }]),
+        "{first:?}"
+    );
+    assert_eq!(message(&mut source, 1006, ToSource::Need { page }), [SourceCommand::SendUrgent { page }]);
+    message(&mut source, 1007, ToSource::StateLoaded);
+    assert_eq!(message(&mut source, 1008, ToSource::Ready), [], "it serves already");
+    assert!(matches!(source.phase(), SourcePhase::Paused { .. }));
+}

@@ -47,6 +47,8 @@ impl Proof {
 pub enum Transfer {
     /// This crate reads, encodes and verifies pages: see [`crate::machine`].
     Pages,
+    /// As with `Pages`, but a hypervisor in another process shares its memory, and may pause the VM by itself.
+    SharedMemory,
     /// The hypervisor writes an opaque stream: see [`crate::stream`].
     Stream,
 }
@@ -101,6 +103,8 @@ pub enum SourceEvent {
     },
     /// A control message from the target.
     Message(ToSource),
+    /// The answer to [`SourceCommand::Describe`].
+    Described(Vec<u8>),
     /// Dirty tracking is on: every write now sets a dirty bit.
     TrackingStarted,
     /// All page batches of the current pre-copy round have been passed to the connection.
@@ -111,6 +115,11 @@ pub enum SourceEvent {
         pages: u64,
         /// Cumulative activity counters of each vCPU.
         vcpus: Vec<VcpuActivity>,
+    },
+    /// Replaces `DirtyFetched` if the hypervisor has paused the vCPUs by itself.
+    PausedUnasked {
+        /// Number of dirty pages.
+        pages: u64,
     },
     /// The vCPUs have stopped and the devices are drained.
     Paused(PausedVm),
@@ -183,6 +192,8 @@ pub enum SourceCommand {
         /// index.
         kept: Kept,
     },
+    /// Describe the VM, so that the target can launch its hypervisor.
+    Describe,
     /// Start dirty page tracking. With [`Transfer::Stream`], send the layout, which the target answers with `Launched`.
     StartTracking,
     /// Send one round of guest pages. For [`RoundScope::Last`], fetch the dirty bitmap first.

@@ -1,6 +1,8 @@
 //! Final steps of a migration on the target: restoring the VM state, verifying memory and reporting readiness.
 
-use super::{Finishing, PostCopyFill, Ready, State, StateProgress, Target, TargetCommand, TargetFailure};
+use super::{
+    Finishing, Hypervisor, PostCopyFill, Ready, State, StateProgress, Target, TargetCommand, TargetFailure,
+};
 use crate::{
     machine::PageSupply,
     proof::MemoryProof,
@@ -9,14 +11,25 @@ use crate::{
 };
 use std::collections::BTreeSet;
 
+impl Finishing {
+    pub(super) fn load_waiting_state(&mut self) -> Option<TargetCommand> {
+        let StateProgress::AwaitingPages(bytes) = &mut self.state else { return None };
+        let command = TargetCommand::LoadState(std::mem::take(bytes));
+        self.state = StateProgress::Loading;
+        Some(command)
+    }
+}
+
 impl Target {
-    /// Restores the VM state as soon as it arrives. This can overlap with the last pages, because it touches only vCPUs
-    /// and devices, never guest memory.
+    /// Restores the VM state as soon as it arrives. On the built-in machine this can overlap with the last pages, because
+    /// it touches only vCPUs and devices, never guest memory.
     pub(super) fn on_state_received(&mut self, bytes: Vec<u8>) -> Vec<TargetCommand> {
         match &mut self.state {
             State::Finishing(finishing) if finishing.state == StateProgress::Missing => {
-                finishing.state = StateProgress::Loading;
-                vec![TargetCommand::LoadState(bytes)]
+                finishing.state = StateProgress::AwaitingPages(bytes);
+                let must_wait =
+                    matches!(self.hypervisor, Hypervisor::SharedMemory { .. }) && !finishing.has_pages;
+                if must_wait { Vec::new() } else { Vec::from_iter(finishing.load_waiting_state()) }
             }
             State::Receiving(receiving) if receiving.early_state.is_none() => {
                 receiving.early_state = Some(bytes);
@@ -55,6 +68,7 @@ impl Target {
     pub(super) fn check_ready(&mut self) -> Vec<TargetCommand> {
         let State::Finishing(Finishing {
             has_pages,
+            is_filled,
             state,
             with_proof,
             theirs,
@@ -79,7 +93,8 @@ impl Target {
             return Vec::new();
         }
         let (memory_hash, last_sequences) = (ours.as_ref().map(|proof| proof.root), last_sequences.clone());
-        let fill = PostCopyFill { supply: PageSupply::Flows, is_filled: false, faulted: BTreeSet::new() };
+        let fill =
+            PostCopyFill { supply: PageSupply::Flows, is_filled: *is_filled, faulted: BTreeSet::new() };
         let fill = (*rest == FinalTransfer::OnDemand).then_some(fill);
         self.enter(State::Ready(Ready { memory_hash, last_sequences, fill }));
         vec![TargetCommand::Send(ToSource::Ready)]

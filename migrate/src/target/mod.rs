@@ -35,7 +35,7 @@ use crate::{
     proof::{MemoryHash, MemoryProof, Sample},
     source::ResumedParts,
     wire::{
-        BULK_STREAMS_MAX, CONNECTIONS_MAX, FinalTransfer, Refusal, ToSource, ToTarget, WireVersion,
+        BULK_STREAMS_MAX, CONNECTIONS_MAX, FinalTransfer, Kept, Refusal, ToSource, ToTarget, WireVersion,
         batch::Round,
     },
 };
@@ -101,14 +101,18 @@ struct Finishing {
     last_sequences: Vec<(VolumeId, Sequence)>,
     with_proof: bool,
     has_pages: bool,
+    /// Whether post-copy has delivered all pages already.
+    is_filled: bool,
     state: StateProgress,
     theirs: Option<MemoryProof>,
     ours: Option<MemoryProof>,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 enum StateProgress {
     Missing,
+    /// The state has arrived, but a hypervisor needs the guest's memory to load it.
+    AwaitingPages(Vec<u8>),
     Loading,
     Loaded,
 }
@@ -161,13 +165,51 @@ pub struct Target {
     settings: TargetSettings,
     state: State,
     taking: handover::Taking,
+    hypervisor: Hypervisor,
+}
+
+/// Whether the VM runs in another process, and how that gets its memory.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Hypervisor {
+    None,
+    /// It loads a stream of a guest with this many pages, unless the source sends `Launch`.
+    Stream {
+        page_count: u64,
+    },
+    SharedMemory {
+        stream_page_count: u64,
+    },
 }
 
 impl Target {
     /// Creates a target that waits for its source to connect.
     #[must_use]
     pub fn new(settings: TargetSettings) -> Self {
-        Self { settings, state: State::Listening, taking: handover::Taking::default() }
+        Self {
+            settings,
+            state: State::Listening,
+            taking: handover::Taking::default(),
+            hypervisor: Hypervisor::None,
+        }
+    }
+
+    /// Creates the target of a hypervisor, which takes pages as `settings` describe, or else a stream.
+    #[must_use]
+    pub fn of_hypervisor(settings: TargetSettings, stream_page_count: u64) -> Self {
+        Self { hypervisor: Hypervisor::Stream { page_count: stream_page_count }, ..Self::new(settings) }
+    }
+
+    /// Lets the source start again with a stream, if it was about to send pages or has sent some. Returns whether it may.
+    pub fn start_again(&mut self) -> bool {
+        let may = matches!(
+            (self.hypervisor, &self.state),
+            (Hypervisor::Stream { .. }, State::Listening)
+                | (Hypervisor::SharedMemory { .. }, State::Receiving(_))
+        );
+        if may && let Hypervisor::SharedMemory { stream_page_count: page_count } = self.hypervisor {
+            (self.hypervisor, self.state) = (Hypervisor::Stream { page_count }, State::Listening);
+        }
+        may
     }
 
     /// Returns the migration target's phase, a coarser view of its internal state for callers.
@@ -268,6 +310,10 @@ impl Target {
     fn on_message(&mut self, message: ToTarget) -> Vec<TargetCommand> {
         match message {
             ToTarget::Hello { version, migration, vm, page_count, streams, connections, proof } => {
+                if let (Hypervisor::Stream { page_count }, State::Listening) = (self.hypervisor, &self.state)
+                {
+                    (self.settings.page_count, self.settings.kept) = (page_count, Kept::Nothing);
+                }
                 let settings = &self.settings;
                 let refusal = if WireVersion::of_number(version).is_none() {
                     Some(Refusal::Version { version: WireVersion::NEWEST.number() })
@@ -289,6 +335,13 @@ impl Target {
             ToTarget::Stopped { last_round, last_sequences, rest } => {
                 self.on_stopped(last_round, last_sequences, rest)
             }
+            ToTarget::Launch(description) => match (self.hypervisor, &self.state) {
+                (Hypervisor::Stream { page_count }, State::Listening) => {
+                    self.hypervisor = Hypervisor::SharedMemory { stream_page_count: page_count };
+                    vec![TargetCommand::Launch(description)]
+                }
+                _ => self.out_of_turn("launch"),
+            },
             ToTarget::Missing(pages) => self.on_missing(&pages),
             ToTarget::Rejoin { migration, vm } => self.on_rejoin(migration, vm),
             ToTarget::Release => self.on_release(),
@@ -343,6 +396,7 @@ impl Target {
             last_sequences,
             with_proof,
             has_pages: false,
+            is_filled: false,
             state: StateProgress::Missing,
             theirs: None,
             ours: None,
@@ -372,6 +426,8 @@ impl Target {
     fn on_last_pages(&mut self) -> Vec<TargetCommand> {
         let State::Finishing(finishing) = &mut self.state else { return Vec::new() };
         finishing.has_pages = true;
-        if finishing.with_proof { vec![TargetCommand::HashMemory] } else { self.check_ready() }
+        let hash = finishing.with_proof.then_some(TargetCommand::HashMemory);
+        let load = finishing.load_waiting_state();
+        load.into_iter().chain(hash).chain(self.check_ready()).collect()
     }
 }

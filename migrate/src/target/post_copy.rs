@@ -39,7 +39,7 @@ impl Target {
     pub(super) fn on_demand_begun(&mut self) -> Vec<TargetCommand> {
         let State::Finishing(finishing) = &mut self.state else { return Vec::new() };
         finishing.has_pages = true;
-        self.check_ready()
+        finishing.load_waiting_state().into_iter().chain(self.check_ready()).collect()
     }
 
     pub(super) fn begin_filling(&mut self, fill: PostCopyFill, parts: ResumedParts) -> Vec<TargetCommand> {
@@ -56,8 +56,11 @@ impl Target {
     }
 
     /// Requests a faulted page from the source. Faults can already occur in the `Ready` state, because the VM runs
-    /// briefly before its process reports that.
+    /// briefly before its process reports that, and even earlier if a hypervisor loads the state.
     pub(super) fn on_fault(&mut self, page: PageIndex) -> Vec<TargetCommand> {
+        if matches!(&self.state, State::Finishing(it) if it.rest == FinalTransfer::OnDemand && it.has_pages) {
+            return vec![TargetCommand::Send(ToSource::Need { page })];
+        }
         let (State::Ready(Ready { fill: Some(fill), .. }) | State::Filling(Filling { fill, .. })) =
             &mut self.state
         else {
@@ -75,6 +78,10 @@ impl Target {
 
     pub(super) fn on_filled(&mut self) -> Vec<TargetCommand> {
         match &mut self.state {
+            State::Finishing(finishing) => {
+                finishing.is_filled = true;
+                Vec::new()
+            }
             State::Ready(Ready { fill: Some(fill), .. }) => {
                 fill.is_filled = true;
                 Vec::new()

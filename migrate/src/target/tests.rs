@@ -260,3 +260,52 @@ fn a_machine_with_all_of_its_pages_needs_no_source() {
     assert_eq!((target.phase(), target.phase().name()), (TargetPhase::Filled, "resumed"));
     assert!(!target.phase().is_final(), "the source may come back to ask");
 }
+
+/// Returns the target of a hypervisor after its first round of pages.
+fn sharing_memory() -> Target {
+    let mut target = Target::of_hypervisor(new().settings, 512);
+    let launch = handle(&mut target, TargetEvent::Message(ToTarget::Launch(vec![9])));
+    assert_eq!(launch, [TargetCommand::Launch(vec![9])]);
+    handle(&mut target, TargetEvent::Message(hello()));
+    handle(&mut target, TargetEvent::RoundApplied { round: Round(1) });
+    target
+}
+
+/// Pauses the source. The state overtakes the last pages.
+fn stop_with_early_state(target: &mut Target, rest: FinalTransfer) {
+    let stopped = ToTarget::Stopped { last_round: Round(2), last_sequences: Vec::new(), rest };
+    handle(target, TargetEvent::Message(stopped));
+    assert_eq!(handle(target, TargetEvent::StateReceived(vec![1])), []);
+}
+
+#[test]
+fn a_hypervisor_loads_its_state_only_after_the_last_pages() {
+    let mut target = sharing_memory();
+    stop_with_early_state(&mut target, FinalTransfer::Now);
+    let commands = handle(&mut target, TargetEvent::RoundApplied { round: Round(2) });
+    assert_eq!(commands[1..], [TargetCommand::LoadState(vec![1]), TargetCommand::HashMemory]);
+    assert!(!target.start_again(), "the source has paused");
+}
+
+#[test]
+fn post_copy_may_deliver_all_pages_while_a_hypervisor_loads_its_state() {
+    let (mut target, page) = (sharing_memory(), PageIndex(3));
+    stop_with_early_state(&mut target, FinalTransfer::OnDemand);
+    assert_eq!(handle(&mut target, TargetEvent::OnDemandBegun), [TargetCommand::LoadState(vec![1])]);
+    assert_eq!(
+        handle(&mut target, TargetEvent::Fault { page }),
+        [TargetCommand::Send(ToSource::Need { page })]
+    );
+    handle(&mut target, TargetEvent::Filled);
+    handle(&mut target, TargetEvent::StateLoaded);
+    let resumed = handle(&mut target, TargetEvent::Resumed(ResumedParts::default()));
+    assert_eq!(resumed.last(), Some(&TargetCommand::Send(ToSource::Complete)));
+}
+
+#[test]
+fn a_greeting_without_a_launch_is_that_of_a_stream() {
+    let mut target = sharing_memory();
+    assert!(target.start_again() && !new().start_again());
+    let refusal = ToSource::Refused(Refusal::PageCount { page_count: 512 });
+    assert_eq!(handle(&mut target, TargetEvent::Message(hello())), [TargetCommand::Send(refusal)]);
+}

@@ -82,6 +82,8 @@ pub enum TargetEvent {
 /// Command from the target state machine to its I/O shell.
 #[derive(Debug, PartialEq, Eq)]
 pub enum TargetCommand {
+    /// Start the hypervisor that the source has described, and receive its memory as pages.
+    Launch(Vec<u8>),
     /// Start accepting the source's bulk streams and applying the guest pages that they carry.
     Receive {
         /// Number of bulk streams that the source will open.

@@ -118,6 +118,9 @@ pub enum ToTarget {
     Release,
     /// Follows `Release`; `None` if the target must recover the volumes at new epochs. Since version 7.
     Volumes(Option<ClosedVolumes>),
+    /// Precedes `Hello` if a hypervisor's memory is sent as pages, and has the output of
+    /// [`describe`](crate::SourceVm::describe). Since version 8.
+    Launch(Vec<u8>),
 }
 
 /// Control message from the target to the source.
@@ -247,7 +250,7 @@ pub trait Bounded {
 impl Bounded for ToTarget {
     fn is_bounded(&self) -> bool {
         match self {
-            Self::Hello { .. } => true,
+            Self::Hello { .. } | Self::Launch(_) => true,
             Self::Stopped { last_sequences, .. } => last_sequences.len() <= VOLUMES_MAX,
             Self::Proof(proof) => proof.groups.len() <= GROUPS_MAX,
             Self::Missing(pages) => pages.words.len() <= PAGE_WORDS_MAX,

@@ -42,6 +42,9 @@ pub const STATE_BYTES_MAX: usize = 16 << 20;
 /// volumes.
 pub const CONTROL_BYTES_MAX: usize = 256 << 10;
 
+/// Maximum size of the description from which a target launches its hypervisor, in bytes.
+pub const LAUNCH_BYTES_MAX: usize = CONTROL_BYTES_MAX - 16;
+
 /// Maximum number of volumes in a control message.
 pub const VOLUMES_MAX: usize = 64;
 

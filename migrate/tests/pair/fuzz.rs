@@ -232,9 +232,12 @@ fn a_peer_without_manners_breaks_neither_machine() {
     for (seed, mut rng) in rounds(4_000) {
         let settings =
             TargetSettings { migration: MigrationId(1), vm: VmId(2), page_count: PAGES, kept: Kept::Nothing };
-        let mut target = Target::new(settings);
-        for _ in 0..30 {
+        let mut target =
+            if rng.random() { Target::new(settings) } else { Target::of_hypervisor(settings, PAGES) };
+        for step in 0..30 {
             let event = match rng.random_range(0..10) {
+                2 if step < 3 => TargetEvent::Message(ToTarget::Launch(Vec::new())),
+                3 if target.start_again() => continue,
                 0 => TargetEvent::StateReceived(vec![1]),
                 1 => TargetEvent::LinkLost { error: "gone".to_owned() },
                 _ => TargetEvent::Message(to_target(&mut rng)),
@@ -261,7 +264,7 @@ fn obey_target(target: &mut Target, command: migrate::target::TargetCommand) {
         Command::HashMemory => TargetEvent::MemoryHashed(MemoryProof { root: [0; 32], groups: Vec::new() }),
         Command::BeginOnDemand { .. } => TargetEvent::OnDemandBegun,
         Command::ListMissing => TargetEvent::MissingListed(migrate::PageBitmap::new(PAGES)),
-        Command::Send(_) | Command::Starve(_) | Command::CloseLink => return,
+        Command::Launch(_) | Command::Send(_) | Command::Starve(_) | Command::CloseLink => return,
     };
     for command in target.handle(Moment::default(), event) {
         obey_target(target, command);

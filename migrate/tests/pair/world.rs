@@ -436,7 +436,9 @@ impl World {
                     );
                 }
                 SourceCommand::Throttle(percents) => self.source_vm.throttle(&percents).unwrap(),
-                SourceCommand::LimitStream(_) => unreachable!("this pair transfers pages"),
+                SourceCommand::LimitStream(_) | SourceCommand::Describe => {
+                    unreachable!("this pair has no hypervisor")
+                }
                 SourceCommand::Pause(_) => {
                     let took = self.rng.random_range(step..Duration::from_millis(4));
                     self.later(took, Happening::PauseEnds);
@@ -508,6 +510,7 @@ impl World {
         let commands = target.handle(self.now, event);
         for command in commands {
             match command {
+                TargetCommand::Launch(_) => unreachable!("this pair has no hypervisor"),
                 TargetCommand::Receive { streams, hashes, connections: _ } => {
                     self.applier = Some(PageApplier::new(self.plan.pages as u64, streams, hashes));
                     let ports = Vec::new();

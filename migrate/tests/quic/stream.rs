@@ -1,6 +1,7 @@
 //! Migrations of a model hypervisor that writes its own stream, with a fault at each step.
 
 use crate::harness::{Pair, STATE, source_phase, target_config, target_phase};
+use crate::support::ModelGuest;
 use migrate::stream::{FinishedStream, StreamLimits, StreamProgress, StreamSource, StreamTarget};
 use migrate::{
     AbortCause, Identity, Outcome, Rehash, ResumedParts, SourceConfig, SourceHandle, SourcePhase, SourceTask,
@@ -148,14 +149,17 @@ fn migrate(
 ) -> (Arc<Hypervisor>, SourceHandle, TargetHandle) {
     let [source, target] = [(); 2].map(|()| Arc::new(Hypervisor { fault, ..Hypervisor::default() }));
     let [ours, theirs] = [(); 2].map(|()| Identity::generate().unwrap());
-    let incoming = TargetTask::listen_stream(theirs, target_config(&ours), target).unwrap();
+    let incoming =
+        TargetTask::listen_shared(theirs, target_config(&ours), Arc::new(ModelGuest::new(1)), target)
+            .unwrap();
     let mut config = SourceConfig::new(MigrationId(5), VmId(4), incoming.address(), incoming.fingerprint());
     config.bandwidth_bytes_per_s = NonZeroU64::new(bytes_per_s);
     // No round meets this limit, so the hypervisor decides when to pause.
     config.downtime_limit = Duration::from_nanos(1);
     (
         source.clone(),
-        SourceTask::spawn_stream(ours, config.with_connections(connections), source).unwrap(),
+        SourceTask::spawn_shared(ours, config.with_connections(connections), None::<Arc<ModelGuest>>, source)
+            .unwrap(),
         incoming,
     )
 }
@@ -237,7 +241,13 @@ async fn only_the_pool_resumes_a_streamed_vm_after_the_proposal() {
 async fn a_target_that_expects_pages_refuses_a_stream() {
     let pair = Pair::new(PAGES as usize, Rehash::Incremental);
     let source = Arc::new(Hypervisor::default());
-    let outgoing = SourceTask::spawn_stream(pair.source_identity.clone(), pair.config(), source).unwrap();
+    let outgoing = SourceTask::spawn_shared(
+        pair.source_identity.clone(),
+        pair.config(),
+        None::<Arc<ModelGuest>>,
+        source,
+    )
+    .unwrap();
     abort_cause(&outgoing).await;
     let end = target_phase(&pair.incoming, TargetPhase::is_final).await;
     assert!(format!("{end:?}").contains("different engines"), "{end:?}");

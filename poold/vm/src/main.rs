@@ -33,6 +33,7 @@ use engine::qemu::{Keeper, QemuArguments};
 use frame::service::{MachineService, REQUESTS_MAX};
 use frame::{Run as _, Workload};
 use guest_io::ConsoleRing;
+use guest_memory::memory_file::make_early;
 use nbd_export::VolumeProcess;
 use proto::StopMode;
 use proto::limits::GRPC_MESSAGE_BYTES_MAX;
@@ -115,9 +116,18 @@ fn run(arguments: &Arguments) -> anyhow::Result<()> {
     if arguments.download {
         return download::run(&arguments.dir, &arguments.confine);
     }
+    let kept = arguments.kept_memory_fd.zip(arguments.kept_index_fd);
+    let kept = kept.map(|(memory, index)| RetainedMemory::inherit(memory, index)).transpose()?;
+    let has_qemu = arguments.qemu.qemu.is_some();
+    // QEMU needs a second file for hot-plugged memory.
+    let mut memory_files = make_early(if arguments.volume { 0 } else { 1 + usize::from(has_qemu) })?;
+    // Where no such files can be made, the retained memory is a memfd too, which QEMU's sandbox does not restrict.
+    if let Some(kept) = kept.as_ref().filter(|_| !memory_files.is_empty()) {
+        memory_files.push(kept.file().try_clone()?);
+    }
     // SAFETY: no thread has been started yet.
-    let keeper =
-        arguments.qemu.qemu.is_some().then(|| unsafe { Keeper::fork(&arguments.dir, &arguments.qemu) });
+    let keeper = has_qemu.then(|| unsafe { Keeper::fork(&arguments.dir, &arguments.qemu, &memory_files) });
+    drop(memory_files);
     let keeper = keeper.transpose().context("start QEMU's keeper")?.map(Arc::new);
     storage::heap::tune_allocator();
     let views = if arguments.volume {
@@ -130,8 +140,6 @@ fn run(arguments: &Arguments) -> anyhow::Result<()> {
         confine::enter(&arguments.dir, &arguments.confine).context("confine this process")?
     };
     let directory = Directory::claim(views.own())?;
-    let kept = arguments.kept_memory_fd.zip(arguments.kept_index_fd);
-    let kept = kept.map(|(memory, index)| RetainedMemory::inherit(memory, index)).transpose()?;
     let runtime = tokio::runtime::Builder::new_multi_thread()
         // A volume's own thread limits a transfer, so a second worker would only add wake-ups.
         .worker_threads(if arguments.volume { 1 } else { WORKER_THREADS })

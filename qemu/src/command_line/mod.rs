@@ -27,6 +27,10 @@ pub const AGENT_PORT_ID: &str = "agent-port";
 /// ID of the device for memory hot-plug.
 pub const MEMORY_DEVICE_ID: &str = "hotplug-memory";
 
+/// IDs of the guest's memory at boot and of the region for hot-plug, which are also the names of their RAM blocks.
+pub const RAM_ID: &str = "pc.ram";
+pub const HOTPLUG_RAM_ID: &str = "hotplug.ram";
+
 /// Unit of memory hot-plug.
 pub const MEMORY_BLOCK_BYTES: u64 = 2 << 20;
 
@@ -57,6 +61,16 @@ pub struct Machine {
 }
 
 impl Machine {
+    /// Returns the size of the RAM block [`RAM_ID`].
+    #[must_use]
+    pub fn ram_bytes(&self, accelerator: Accelerator) -> u64 {
+        // Whole MiB, as libvirt gives: SMRAM ends where low memory does, and OVMF hangs if that is not aligned.
+        let size = self.memory.0.next_multiple_of(1 << 20);
+        // Under TCG, QEMU 7.2 loses writes during a migration: its fast path for multiples of 256 KiB clears dirty bits
+        // without resetting the TLB. Any other size takes the correct path.
+        if accelerator == Accelerator::Tcg && !self.pages.is_huge() { size + (8 << 10) } else { size }
+    }
+
     /// Returns the boot index of the `index`th device of a class, or `None` if the class is not in the boot order.
     #[must_use]
     pub fn boot_index(&self, class: BootDevice, index: usize) -> Option<u32> {
@@ -96,6 +110,9 @@ pub struct NicBackend {
 #[derive(Debug, Clone)]
 pub struct Backends {
     pub qmp: RawFd,
+    /// The files that hold guest memory.
+    pub ram: RawFd,
+    pub hotplug_ram: Option<RawFd>,
     pub serial: RawFd,
     pub agent: RawFd,
     pub firmware: FirmwareFds,
@@ -141,7 +158,7 @@ pub fn arguments(
     }
     line.board(machine, accelerator);
     line.buses(backends);
-    line.memory(machine, accelerator);
+    line.memory(machine, backends, accelerator);
     line.firmware(machine, backends);
     line.ports(backends);
     line.screen(machine, backends);
@@ -204,33 +221,27 @@ impl Line {
         self.add("-device", "virtio-rng-pci,bus=pcie.0,addr=0x5");
     }
 
-    fn memory(&mut self, machine: &Machine, accelerator: Accelerator) {
-        // Whole MiB, as libvirt gives: SMRAM ends where low memory does, and OVMF hangs if that is not aligned.
-        let (mut size, more) = (machine.memory.0.next_multiple_of(1 << 20), machine.hotplug_memory.0);
-        // Under TCG, QEMU 7.2 loses writes during a migration: its fast path for multiples of 256 KiB clears dirty bits
-        // without resetting the TLB. Any other size takes the correct path.
-        if accelerator == Accelerator::Tcg && !machine.pages.is_huge() {
-            // Put the addition above 4 GiB, to keep SMRAM aligned.
-            if machine.secure_boot {
-                self.add("-machine", format!("max-ram-below-4g={}", size.min(2 << 30)));
-            }
-            size += 8 << 10;
+    fn memory(&mut self, machine: &Machine, backends: &Backends, accelerator: Accelerator) {
+        let (size, more) = (machine.ram_bytes(accelerator), machine.hotplug_memory.0);
+        let whole = size - size % (1 << 20);
+        // Put an addition above 4 GiB, to keep SMRAM aligned.
+        if size != whole && machine.secure_boot {
+            self.add("-machine", format!("max-ram-below-4g={}", whole.min(2 << 30)));
         }
         self.add("-m", format!("size={size}B,maxmem={}B", size + more));
-        self.add("-machine", "memory-backend=pc.ram");
-        if machine.pages.is_huge() {
-            self.add(
-                "-object",
-                format!("memory-backend-memfd,id=pc.ram,size={size},hugetlb=on,hugetlbsize=2M,prealloc=on"),
-            );
-        } else {
-            self.add("-object", format!("memory-backend-ram,id=pc.ram,size={size}"));
+        self.add("-machine", format!("memory-backend={RAM_ID}"));
+        // The alignment lets the kernel map transparent huge pages.
+        let backend = |id: &str, size: u64, fd: RawFd| {
+            format!("memory-backend-file,id={id},size={size},mem-path={},share=on,align=2M", path(fd))
+        };
+        self.add("-object", backend(RAM_ID, size, backends.ram));
+        if !machine.pages.is_huge() {
             self.add("-device", "virtio-balloon-pci,free-page-reporting=on,bus=pcie.0,addr=0x4");
         }
-        if more > 0 {
-            self.add("-object", format!("memory-backend-ram,id=hotplug.ram,size={more},reserve=off"));
+        if let Some(fd) = backends.hotplug_ram {
+            self.add("-object", backend(HOTPLUG_RAM_ID, more, fd));
             let device = format!("virtio-mem-pci,id={MEMORY_DEVICE_ID},block-size={MEMORY_BLOCK_BYTES}");
-            self.add("-device", format!("{device},memdev=hotplug.ram,bus=pcie.0,addr=0x6"));
+            self.add("-device", format!("{device},memdev={HOTPLUG_RAM_ID},bus=pcie.0,addr=0x6"));
         }
     }
 

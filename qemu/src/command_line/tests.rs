@@ -44,6 +44,8 @@ fn windows() -> (Machine, Backends) {
     };
     let backends = Backends {
         qmp: 3,
+        ram: 40,
+        hotplug_ram: None,
         serial: 4,
         agent: 5,
         firmware: FirmwareFds::Uefi { code: 6, variables: 7 },
@@ -87,6 +89,7 @@ fn a_guest_with_every_other_device_gets_the_recorded_machine() {
     };
     let backends = Backends {
         firmware: FirmwareFds::Bios(6),
+        hotplug_ram: Some(41),
         tpm: None,
         kernel: Some(Kernel { image: 7, initrd: Some(9), cmdline: "console=ttyS0,115200".to_owned() }),
         disks: vec![disk(0, DiskModel::Virtio), disk(1, DiskModel::Pvscsi), disk(15, DiskModel::LsiSas)],

@@ -28,7 +28,8 @@ impl GuestMemory {
     /// Fails if the process has exited or belongs to another user, or the guest has not started walking its memory.
     pub fn of(pid: i32) -> Result<Self> {
         let maps = fs::read_to_string(format!("/proc/{pid}/maps")).context("look for the guest's memory")?;
-        let memory = File::open(format!("/proc/{pid}/mem")).context("open the guest's memory")?;
+        let memory = File::options().read(true).write(true).open(format!("/proc/{pid}/mem"));
+        let memory = memory.context("open the guest's memory")?;
         let found = candidates(&maps).find(|at| read_word(&memory, *at).is_ok_and(|it| it == PROGRESS_MARK));
         let Some(progress) = found else { bail!("process {pid} has no memory of a probe guest that walks") };
         Ok(Self { memory, progress })
@@ -37,6 +38,20 @@ impl GuestMemory {
     /// Returns the virtual address at which the process maps the start of guest memory.
     pub(crate) fn start(&self) -> u64 {
         self.progress - PROGRESS
+    }
+
+    /// Writes `content` at a guest address, except for the first word of each page, which the guest may be using. No dirty log
+    /// sees this, so the guest must not have migrated.
+    ///
+    /// # Errors
+    /// Fails if the process has exited, or the guest is too small.
+    pub fn fill(&self, address: u64, content: &[u8]) -> Result<()> {
+        for (at, page) in (self.start() + address..).step_by(4096).zip(content.chunks(4096)) {
+            self.memory
+                .write_all_at(&page[8..], at + 8)
+                .with_context(|| format!("write memory at {at:#x}"))?;
+        }
+        Ok(())
     }
 
     /// Returns the number of pages that the guest's memory workload has visited since boot, across migrations.

@@ -54,10 +54,8 @@ impl MigrationStats {
             println!("{name} stays at {from}: {}", record["error"]);
             return Ok(false);
         }
-        // QEMU does not verify memory.
-        let is_verified = record["memory_proved"] == true || pool.vm(name)?["machine"] == "q35";
         ensure!(
-            output.code == 0 && record["outcome"] == "done" && is_verified,
+            output.code == 0 && record["outcome"] == "done" && record["memory_proved"] == true,
             "{name}'s move from {from} to {to} failed: {record}\n{}",
             output.stderr
         );

@@ -3,6 +3,7 @@
 use anyhow::{Context as _, Result, bail, ensure};
 use bytes::Bytes;
 use guest_io::{BlockBackend, BlockCompletion, BlockError, ConsoleRing, MachineBus};
+use guest_memory::Memory;
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{Seek as _, SeekFrom};
@@ -14,7 +15,7 @@ use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 use types::limits::BLOCK_BYTES;
 use types::{ByteCount, PageIndex};
-use vmm::{BootConfig, GuestExit, Machine, MachineConfig, MachineState, Memory};
+use vmm::{BootConfig, GuestExit, Machine, MachineConfig, MachineState};
 
 /// Timeout for expected guest output. Under two levels of emulation, guest work takes seconds, and many times longer on
 /// a busy host.

@@ -15,7 +15,6 @@ use crate::bus::{
     SLEEP_CONTROL_PORT, SLEEP_STATUS_PORT, SLEEP_TYPE_OFF, VIRTIO_BASE, VIRTIO_IRQ,
 };
 use crate::cmos::{CMOS_INDEX, REGISTER_CENTURY};
-use crate::memory::Memory;
 use crate::virtio::mmio::WINDOW_BYTES;
 use acpi_tables::aml::{
     Device, EISAName, IO, Interrupt, Memory32Fixed, Method, Name, Notify, Package, Path, ResourceTemplate,
@@ -28,6 +27,7 @@ use acpi_tables::rsdp::Rsdp;
 use acpi_tables::sdt::Sdt;
 use acpi_tables::xsdt::XSDT;
 use acpi_tables::{Aml, AmlSink};
+use guest_memory::memory::Memory;
 use vm_memory::GuestAddress;
 
 /// Guest address of the RSDP, in the reserved range that guests scan.

@@ -3,7 +3,7 @@
 use super::write::write;
 use super::{BOOT_PARAMS, Entry, GDT, PAGE_TABLES, STACK, START_INFO};
 use crate::boot_error::BootError;
-use crate::memory::Memory;
+use guest_memory::memory::Memory;
 use kvm_bindings::{kvm_regs, kvm_segment, kvm_sregs};
 use vm_memory::GuestAddress;
 

@@ -4,7 +4,7 @@
 
 use super::write::write;
 use crate::boot_error::BootError;
-use crate::memory::Memory;
+use guest_memory::memory::Memory;
 use vm_memory::{Bytes, GuestAddress};
 
 /// Guest address of the VM generation ID, in the reserved range after the ACPI tables. Guests that were booted by a

@@ -3,8 +3,8 @@
 use super::write::{Initrd, write};
 use super::{CMDLINE, Entry, HIMEM_START, RESET_CODE, RESET_VECTOR, linux, pvh};
 use crate::boot_error::{BootError, CMDLINE_BYTES_MAX};
-use crate::memory::{LOW_MEMORY_END, Memory};
 use bootdisk::{DiskBoot, Processor};
+use guest_memory::memory::{LOW_MEMORY_END, Memory};
 use linux_loader::loader::elf::PvhBootCapability;
 use linux_loader::loader::{BzImage, Elf, KernelLoader};
 use std::fs::File;

@@ -5,7 +5,7 @@ use super::pvh::memory_map;
 use super::write::{Initrd, write};
 use super::{BOOT_PARAMS, CMDLINE};
 use crate::boot_error::BootError;
-use crate::memory::Memory;
+use guest_memory::memory::Memory;
 use linux_loader::loader::bootparam::{boot_e820_entry, boot_params, setup_header};
 use vm_memory::ByteValued;
 

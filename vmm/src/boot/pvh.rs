@@ -4,7 +4,7 @@ use super::acpi::RSDP;
 use super::write::{Initrd, write};
 use super::{CMDLINE, EBDA_START, HIMEM_START, START_INFO};
 use crate::boot_error::BootError;
-use crate::memory::{HIGH_MEMORY_START, LOW_MEMORY_END, Memory};
+use guest_memory::memory::{HIGH_MEMORY_START, LOW_MEMORY_END, Memory};
 use vm_memory::GuestAddress;
 
 const MAGIC: u32 = 0x336e_c578;

@@ -7,7 +7,7 @@
 
 use super::write::write;
 use crate::boot_error::BootError;
-use crate::memory::Memory;
+use guest_memory::memory::Memory;
 use vm_memory::GuestAddress;
 
 /// Guest address of the SMBIOS entry point, at the start of the range that guests scan.

@@ -1,7 +1,7 @@
 //! The boot error type, and the helper that writes boot data to guest memory.
 
 use crate::boot_error::BootError;
-use crate::memory::Memory;
+use guest_memory::memory::Memory;
 use vm_memory::{Bytes, GuestAddress};
 
 /// Address and size of a loaded initrd.

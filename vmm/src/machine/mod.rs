@@ -24,7 +24,6 @@ use crate::devices::{self, Connector, interrupt};
 use crate::dirty;
 use crate::error::{MachineError, kvm, system};
 use crate::host;
-use crate::memory::Memory;
 use crate::msr_access::read_msrs;
 use crate::msrs;
 use crate::slots::MemorySlots;
@@ -35,6 +34,7 @@ use crate::state::{
 use crate::vcpu::{Vcpu, describe_registers, install_kick};
 use crate::virtio::{GuestAddresses, SeedDisk, Worker};
 use guest_io::{BlockBackend, PortLink};
+use guest_memory::memory::Memory;
 use guest_net::LinkState;
 use kvm_bindings::{KVM_MEM_LOG_DIRTY_PAGES, KVM_PIT_SPEAKER_DUMMY, kvm_cpuid_entry2, kvm_pit_config};
 use kvm_host::cpuid::missing_features;

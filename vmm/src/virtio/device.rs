@@ -113,7 +113,7 @@ pub trait VirtioDevice: Send + Sync + 'static {
     }
     /// Sets the link state. Only NICs implement it.
     fn set_link(&self, _: LinkState) {}
-    /// Announces the NIC's new location to its network.
+    /// Announces the NIC's new location to its network, and asks the guest to repeat its multicast memberships.
     fn announce(&self) {}
     /// Returns the guest IP addresses that the device has learned. Only NICs implement it.
     fn learned_addresses(&self) -> Option<GuestAddresses> {

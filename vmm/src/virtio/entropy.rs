@@ -3,7 +3,7 @@
 use super::device::{Cause, Interrupt, VirtioDevice};
 use super::rings::Rings;
 use super::state::DeviceState;
-use crate::memory::GuestRam;
+use guest_memory::memory::GuestRam;
 use std::io::Write as _;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;

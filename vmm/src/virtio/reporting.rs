@@ -11,7 +11,7 @@ use super::busy_rings::BusyRings;
 use super::device::{Cause, Interrupt, VirtioDevice};
 use super::rings::next_chain;
 use super::state::DeviceState;
-use crate::memory::Memory;
+use guest_memory::memory::Memory;
 use std::sync::Arc;
 use std::time::Instant;
 use virtio_bindings::virtio_config::VIRTIO_F_VERSION_1;

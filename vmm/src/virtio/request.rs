@@ -1,7 +1,7 @@
 //! Parses a block request from a descriptor chain. The guest wrote the chain, so it is untrusted.
 
-use crate::memory::GuestRam;
 use guest_io::BlockError;
+use guest_memory::memory::GuestRam;
 use std::io::{self, Read};
 use std::ops::Range;
 use std::sync::Arc;

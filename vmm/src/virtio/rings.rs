@@ -1,7 +1,7 @@
 //! Virtqueue handling for virtio devices that process all their requests under one lock.
 
 use super::device::{Cause, Interrupt};
-use crate::memory::GuestRam;
+use guest_memory::memory::GuestRam;
 use std::sync::Arc;
 use virtio_queue::{DescriptorChain, Error, Queue, QueueOwnedT as _, QueueState, QueueT as _};
 use vm_memory::{Bytes as _, GuestAddress};

@@ -1,10 +1,10 @@
 //! Tests of event indices (notification suppression) on a disk's queue.
 
 use crate::malice::{AVAILABLE, DESCRIPTORS, ENTRIES, EVENT_IDX, USED, devices, set_up, write_register};
+use guest_memory::Memory;
 use std::time::{Duration, Instant};
 use types::ByteCount;
 use vm_memory::{Bytes as _, GuestAddress};
-use vmm::Memory;
 use vmm::virtio::MmioTransport;
 
 /// A flush request (virtio 1.2, 5.2.6), which consists of a header and a status byte.

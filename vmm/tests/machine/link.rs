@@ -2,6 +2,7 @@
 
 use crate::MIB;
 use crate::malice::{AVAILABLE, DESCRIPTORS, nic, nic_with_mtu, set_up_queues};
+use guest_memory::{DemandPaging, Memory};
 use guest_net::LinkState;
 use std::net::UdpSocket;
 use std::process::Command;
@@ -11,7 +12,6 @@ use std::time::{Duration, Instant};
 use types::{ByteCount, PageIndex, limits::BLOCK_BYTES};
 use vm_memory::{Bytes as _, GuestAddress};
 use vmm::virtio::Worker;
-use vmm::{DemandPaging, Memory};
 use vmm_sys_util::eventfd::{EFD_NONBLOCK, EventFd};
 
 const PATIENCE: Duration = Duration::from_secs(20);

@@ -12,12 +12,13 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 use types::{ByteCount, MacAddress};
 
+use guest_memory::Memory;
 use guest_net::{Addressing, Ipv6Use, LinkState, NetConfig};
 use virtio_bindings::virtio_ring::VIRTIO_RING_F_EVENT_IDX;
 use vm_memory::{Bytes as _, GuestAddress};
 use vmm::virtio::net::Tap;
 use vmm::virtio::{BlockDevice, EntropyDevice, Interrupt, MmioTransport, NetDevice, VirtioDevice};
-use vmm::{BootConfig, MachineState, Memory};
+use vmm::{BootConfig, MachineState};
 use vmm_sys_util::eventfd::{EFD_NONBLOCK, EventFd};
 
 const MIB: u64 = 1 << 20;

@@ -2,12 +2,13 @@
 
 use crate::malice::{AVAILABLE, DESCRIPTORS, ENTRIES, NEXT_QUEUE, descriptor, set_up_queues, write_register};
 use guest_io::PortLink;
+use guest_memory::Memory;
 use proptest::prelude::*;
 use std::sync::{Arc, mpsc};
 use types::{ByteCount, MachineVersion};
 use vm_memory::{Bytes as _, GuestAddress};
 use vmm::virtio::{Interrupt, MmioTransport, PortDevice};
-use vmm::{Machine, MachineConfig, Memory};
+use vmm::{Machine, MachineConfig};
 use vmm_sys_util::eventfd::{EFD_NONBLOCK, EventFd};
 
 /// Number of virtqueues of the guest agent's port: receive and transmit, for data and for control messages.

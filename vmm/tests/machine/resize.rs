@@ -1,9 +1,9 @@
 //! Tests of resizing a disk while its guest runs.
 
 use crate::support::RamDisk;
+use guest_memory::Memory;
 use std::sync::Arc;
 use types::ByteCount;
-use vmm::Memory;
 use vmm::virtio::{BlockDevice, Interrupt, MmioTransport};
 use vmm_sys_util::eventfd::{EFD_NONBLOCK, EventFd};
 

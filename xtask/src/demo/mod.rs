@@ -178,11 +178,7 @@ fn migrate(pool: &Pool) -> Result<Migration> {
     build::run(&mut pool.poolctl_command(&arguments))?;
     let last = pool.items(&["migration", "list"])?.pop().context("the migration is listed")?;
     let record = pool.json(&["migration", "show", last["id"].as_str().context("it has an id")?])?;
-    // QEMU does not hash memory.
-    ensure!(
-        record["outcome"] == "done" && record["memory_proved"] == !pool.is_emulated(),
-        "the migration failed: {record}"
-    );
+    ensure!(record["outcome"] == "done" && record["memory_proved"] == true, "the migration failed: {record}");
     let after = pool.wait_beats("web", 3, PATIENCE)?;
     ensure!(after.boots == 1 && after.acked > before.acked, "the guest did not continue: {after:?}");
     Ok(Migration { record, before, after })
@@ -234,10 +230,7 @@ fn print_table(migration: &Migration, recovery: &Recovery) -> Result<()> {
     table.add_row([
         "downtime".to_owned(),
         format!("{:.1} ms", number("blackout_ms")?),
-        match record["memory_proved"].as_bool() {
-            Some(true) => "hashes of guest memory equal on both sides".to_owned(),
-            _ => "the guest reports no error in its memory".to_owned(),
-        },
+        "hashes of guest memory equal on both sides".to_owned(),
     ]);
     table.add_row([
         "sent".to_owned(),

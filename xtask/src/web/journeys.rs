@@ -227,7 +227,6 @@ fn visit(pool: &mut Pool, poolctl: &Path) -> Result<()> {
     chromium.env("POOL_ADDRESS", address).env("POOL_PROXY", console.0.id().to_string());
     chromium.env("POOL_HOSTS", Value::from_iter(hosts).to_string()).env("POOL_PASSWORD", PASSWORD);
     chromium.env("POOL_POOLCTL", poolctl).env("POOL_CONFIG", pool.admin_config());
-    chromium.envs(pool.is_emulated().then_some(("POOL_EMULATED", "1")));
     chromium.env("POOL_ISO", grub::write_cd(pool.dir())?);
     control::run(chromium, pool)
 }

@@ -306,10 +306,6 @@ impl Executor {
     /// Caches the memory of a VM that has migrated away. A failure does not prevent destroying the process.
     async fn cache_memory(&self, key: ProcessKey) {
         let Subject::Vm(vm) = key.subject else { return };
-        // QEMU's memory is private to it.
-        if self.context.consensus.local().vms.get(&vm).is_some_and(|vm| vm.running_spec().pc.is_some()) {
-            return;
-        }
         let process = self.supervisor.process(key).zip(self.supervisor.machine(key));
         let Some((view, machine)) = process.filter(|(view, _)| view.responsive) else { return };
         let migration = view.status.as_ref().and_then(|status| status.migration.as_ref());

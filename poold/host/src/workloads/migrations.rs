@@ -68,8 +68,7 @@ impl Executor {
         let spec = state.vm(migration.vm)?.running_spec();
         self.check_reachable(state, &workload).await?;
         let files = ImageFiles::for_restore(&self.images, state, spec).await?;
-        // Cached memory is useless if the VM has been switched to q35 since it left this host.
-        let kept = self.memory_cache.take(migration.vm).await.filter(|_| spec.pc.is_none());
+        let kept = self.memory_cache.take(migration.vm).await;
         let machine = self.spawn(state, &workload, key, kept).await?;
         self.configure(state, &workload, key, &machine, files).await?;
         self.lease.pass_on(&self.context, &self.supervisor, key).await;

@@ -49,7 +49,7 @@ pub enum PcRejection {
     LargeFirmwareVolume { volume: String },
     #[error("disk {volume} of vm {vm} can't be hot-unplugged, since it is not a virtio disk")]
     FixedDisk { volume: String, vm: String },
-    #[error("vm {vm} runs on the q35 machine, which post-copy migration does not support")]
+    #[error("vm {vm} runs on the q35 machine, which needs feature level 8 for post-copy migration")]
     PostCopy { vm: String },
     #[error("host {host} can't run q35 VMs: {problem}")]
     NoQemu { host: String, problem: String },
@@ -179,7 +179,9 @@ impl PcRejection {
                 "name the firmware volume of a former VM, or an imported UEFI variable store".into()
             }
             Self::FixedDisk { vm, .. } => format!("omit --force, then run `poolctl vm reboot {vm}`"),
-            Self::PostCopy { .. } => "choose another policy, for example must-finish".into(),
+            Self::PostCopy { .. } => {
+                "finish the upgrade of the pool, or choose another policy, such as must-finish".into()
+            }
             Self::NoQemu { host, .. } => {
                 format!("install qemu-system-x86 7.2 or later on host {host}, or choose another host")
             }

@@ -14,7 +14,9 @@ use super::jail::{NOTHING, change_root, drop_privileges, failed, leave_namespace
 use super::{ConfineError, landlock, limits};
 use nix::mount::{MsFlags, mount};
 use nix::sys::stat::{Mode, SFlag, mknod, umask};
-use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, chown, symlink};
+use std::fs::File;
+use std::os::fd::AsRawFd as _;
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, chown, fchown, symlink};
 use std::path::{Path, PathBuf};
 use std::{env, fs, io};
 
@@ -25,11 +27,16 @@ const DEVICES: [&str; 3] = ["/dev/kvm", "/dev/null", "/dev/urandom"];
 const WORK: &str = "tmp";
 
 /// Sandboxes this process, with a working directory below `dir`. With `uid`, it must already have its own PID and
-/// network namespaces.
+/// network namespaces. The programs may open the nameless `memory_files` through `/proc/self/fd`.
 ///
 /// # Errors
 /// A step failed; the process must exit.
-pub fn enter(dir: &Path, programs: &[&Path], uid: Option<u32>) -> Result<(), ConfineError> {
+pub fn enter(
+    dir: &Path,
+    programs: &[&Path],
+    memory_files: &[File],
+    uid: Option<u32>,
+) -> Result<(), ConfineError> {
     limits::set()?;
     let mut readable: Vec<PathBuf> = SYSTEM.iter().map(PathBuf::from).filter(|path| path.exists()).collect();
     for prefix in programs.iter().filter_map(|program| prefix(program)) {
@@ -40,6 +47,10 @@ pub fn enter(dir: &Path, programs: &[&Path], uid: Option<u32>) -> Result<(), Con
     let mut work = dir.join("emulator");
     fs::DirBuilder::new().mode(0o700).create(&work).map_err(failed("create QEMU's directory"))?;
     if let Some(uid) = uid {
+        memory_files
+            .iter()
+            .try_for_each(|file| fchown(file, Some(uid), None))
+            .map_err(failed("give QEMU its memory"))?;
         leave_namespaces()?;
         build_root(&work, &readable, uid).map_err(failed("build QEMU's root directory"))?;
         change_root(&work).map_err(refused("change the root directory"))?;
@@ -48,7 +59,8 @@ pub fn enter(dir: &Path, programs: &[&Path], uid: Option<u32>) -> Result<(), Con
     }
     env::set_current_dir(&work).map_err(failed("enter QEMU's directory"))?;
     readable.push("/proc".into());
-    let writable: Vec<PathBuf> = DEVICES.iter().map(PathBuf::from).chain([work]).collect();
+    let memory = memory_files.iter().map(|file| format!("/proc/self/fd/{}", file.as_raw_fd()).into());
+    let writable: Vec<PathBuf> = DEVICES.iter().map(PathBuf::from).chain([work]).chain(memory).collect();
     landlock::restrict_programs(&readable, &writable)
 }
 

@@ -41,6 +41,7 @@ fn attempt() {
     let dir = Path::new(&directory).join("vm");
     // Open the host's devices before entering the sandbox, as a VM process does.
     crate::engine::open_host_devices();
+    guest_memory::memory_file::make_early(1).unwrap();
     let views = enter(&dir, &ConfineArguments { uid, replica_dir }).unwrap();
     let result =
         perform(attempt, views.own(), &views.inside(&Path::new(&directory).join("replicas")).unwrap());

@@ -1,7 +1,10 @@
 //! Builds a VM whose guest has booted elsewhere, on the engine that its configuration selects.
 
 use super::builtin::{self, incoming::IncomingVm};
-use super::qemu::{self, migration::IncomingStream};
+use super::qemu::{
+    self,
+    migration::{IncomingPages, IncomingStream},
+};
 use super::suspend::load::{Loading, Restore, Restoring};
 use super::{Engine, EngineConfig, EngineError};
 use crate::frame::fence::SharedGate;
@@ -30,8 +33,9 @@ pub fn listen(
     target: TargetConfig,
 ) -> Result<(Arc<dyn Engine>, TargetHandle), ListenError> {
     if let Some(qemu) = config.qemu.take() {
-        let (engine, vm) = IncomingStream::build(config, qemu, &gate, Hold::Incoming)?;
-        return Ok((engine, TargetTask::listen_stream(identity, target, vm)?));
+        let (engine, vm) = IncomingStream::build(config, qemu, retained_memory, &gate, Hold::Incoming)?;
+        let pages = IncomingPages::new(vm.clone(), gate).map_err(EngineError::from)?;
+        return Ok((engine, TargetTask::listen_shared(identity, target, pages, vm)?));
     }
     let (engine, vm) = IncomingVm::build(config, retained_memory, gate)?;
     Ok((engine, TargetTask::listen(identity, target, Arc::new(vm))?))

@@ -47,6 +47,7 @@ pub trait Mobility {
 }
 
 /// The parts of the VM process that one migration or suspend uses.
+#[derive(Clone)]
 pub struct Departure {
     pub gate: SharedGate<dyn Engine>,
     pub volumes: VolumeSet,

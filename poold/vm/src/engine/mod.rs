@@ -12,21 +12,25 @@ pub mod arrival;
 pub mod builtin;
 pub mod departure;
 mod hotplug;
+mod incoming_memory;
 pub mod qemu;
 pub mod suspend;
+mod throttle;
 
 pub use hotplug::Hotplug;
 
 use crate::frame::fence::{SharedGate, lock};
-use crate::frame::gate::{Hold, Vcpus};
+use crate::frame::gate::{Hold, RunGate, Vcpus};
 use crate::volumes::DiskBackend;
 use departure::Mobility;
 use guest_io::{BlockBackend, ConsoleRing, MachineBus, PortLink, Seed};
 use guest_net::NetConfig;
+use migrate::{PageSupply, VmError};
 use proto::pc::DisplayProtocol;
 use proto::{ByteCount, CpuFeatures, MacAddress, MachineVersion, MemoryPages};
 use std::io;
 use std::net::IpAddr;
+use std::ops::Range;
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
@@ -54,7 +58,7 @@ pub trait Engine: Vcpus<Error = EngineError> + Hotplug + Mobility + Send + Sync 
     /// Returns whether the guest handles the power button.
     fn listens_to_power_button(&self) -> bool;
 
-    /// Announces the NICs' MAC addresses on their networks. Does nothing while the links are down.
+    /// Announces the NICs' MAC addresses and multicast groups on their networks. Does nothing while the links are down.
     fn announce_nics(&self);
 
     /// Writes to the serial console and returns the number of bytes accepted. Output goes to [`EngineConfig::console`].
@@ -121,6 +125,11 @@ impl EngineConfig {
     /// Returns the size of guest memory in pages, including the hot-plug area.
     pub fn page_count(&self) -> u64 {
         proto::page::whole_size(self.memory, self.memory_max, self.pages).0 / migrate::PAGE_BYTES as u64
+    }
+
+    /// Returns the number of pages that a migration sends, and those of them that are in the memory file of a return migration.
+    pub fn migrated_pages(&self) -> (u64, Range<u64>) {
+        self.qemu.as_ref().map_or((self.page_count(), 0..self.page_count()), qemu::QemuConfig::migrated_pages)
     }
 }
 
@@ -194,6 +203,7 @@ pub enum EngineError {
 /// Opens the host devices that engines need. Must be called before the process enters its sandbox.
 pub fn open_host_devices() {
     builtin::open_host_devices();
+    guest_memory::userfaultfd::open_early();
 }
 
 /// Builds a paused machine with empty memory. Blocks.
@@ -202,7 +212,7 @@ pub fn open_host_devices() {
 /// The hypervisor can't build the machine.
 pub fn create(mut config: EngineConfig) -> Result<Arc<dyn Engine>, EngineError> {
     match config.qemu.take() {
-        Some(qemu) => Ok(qemu::QemuEngine::new(config, qemu)?),
+        Some(qemu) => Ok(qemu::QemuEngine::new(config, qemu, None)?),
         None => Ok(builtin::BuiltinEngine::new(config, None)?),
     }
 }
@@ -217,6 +227,15 @@ fn install_held(
     gate.hold(reason)?;
     gate.install(engine)?;
     gate.release(Hold::Boot)
+}
+
+/// Pauses the guest while post-copy can't deliver its missing pages. Blocks.
+fn follow_page_supply(gate: &mut RunGate<dyn Engine>, supply: PageSupply) -> Result<(), VmError> {
+    let changed = match supply {
+        PageSupply::Broken => gate.hold(Hold::Starved),
+        PageSupply::Flows => gate.release(Hold::Starved),
+    };
+    changed.map_err(|error| VmError::new("pause or resume its vCPUs for missing pages", error))
 }
 
 /// Runs a blocking engine operation on the blocking thread pool.

@@ -231,6 +231,7 @@ impl World {
         let memory = machine.memory.clone();
         let event = match command {
             SourceCommand::Connect => return self.open_link(id),
+            SourceCommand::Describe => unreachable!("simulated guests run on the built-in machine"),
             SourceCommand::Send(message) => {
                 return self.send(id, Stream::ToTarget, Event::ToTarget(control::encode(&message)));
             }
@@ -434,6 +435,7 @@ impl World {
         let memory = machine.memory.clone();
         let Some(part) = machine.incoming(id) else { return };
         let event = match command {
+            TargetCommand::Launch(_) => unreachable!("simulated guests run on the built-in machine"),
             TargetCommand::Receive { streams, hashes, .. } => {
                 part.applier = Some(PageApplier::new(PAGES, streams, hashes));
                 TargetEvent::Listening { ports: Vec::new() }

@@ -9,7 +9,7 @@ use test_clients::machine::Machine;
 use tests::process::{ProcessId, Signal};
 use tests::vms::{PROBE_IMAGE, PROBE_LIGHT};
 use tests::wait::{PATIENCE, wait_for, wait_until};
-use tests::{Host, Network, Pool, Traffic, alone, in_turn, pool::Timing};
+use tests::{Host, Network, Pool, PoolBuilder, Traffic, alone, in_turn, pool::Timing};
 
 /// Returns the total number of VM processes in the pool.
 fn vm_processes(pool: &Pool) -> usize {
@@ -18,7 +18,13 @@ fn vm_processes(pool: &Pool) -> usize {
 
 /// Starts the VM `web` with an initrd of `noise_mib` random MiB, so that a bandwidth limit sets a minimum for the time
 /// of its migration. The probe's own pages compress to almost nothing.
-fn start_with_noise(pool: &Pool, memory: &str, noise_mib: u64, cmdline: &str, host: &str) -> Result<()> {
+pub(super) fn start_with_noise(
+    pool: &Pool,
+    memory: &str,
+    noise_mib: u64,
+    cmdline: &str,
+    host: &str,
+) -> Result<()> {
     pool.import_probe()?;
     let random = pool.dir().join("random");
     io::copy(&mut File::open("/dev/urandom")?.take(noise_mib << 20), &mut File::create(&random)?)?;
@@ -26,7 +32,7 @@ fn start_with_noise(pool: &Pool, memory: &str, noise_mib: u64, cmdline: &str, ho
     pool.create_volume("web-disk", "16MiB", 3)?;
     let create = ["vm", "create", "web", "--vcpus", "1", "--memory", memory, "--disk", "web-disk"];
     let boots = ["--kernel", PROBE_IMAGE, "--initrd", "random", "--cmdline", cmdline];
-    pool.json(&[&create[..], &boots[..]].concat())?;
+    pool.json(&[&create[..], &boots[..], pool.probe_machine()].concat())?;
     pool.start_vm("web", Some(host))?;
     pool.wait_probe("web", PATIENCE, "a pass over its memory, and a write", |now| {
         now.pass >= 1 && now.acked > 0
@@ -362,8 +368,12 @@ fn wait_process_state(pool: &Pool, state: &str) -> Result<()> {
 /// automatically with intact memory.
 #[test]
 fn a_guest_whose_pages_come_on_demand_waits_for_its_link_and_finds_its_memory_whole() -> Result<()> {
+    post_copy_outlasts_its_link(Pool::builder())
+}
+
+pub(super) fn post_copy_outlasts_its_link(builder: PoolBuilder) -> Result<()> {
     let _turn = alone();
-    let pool = Pool::builder().timing(Timing::Fast).network(Network::Namespaces).start()?;
+    let pool = builder.timing(Timing::Fast).network(Network::Namespaces).start()?;
     let (_, target) = start_post_copy(&pool)?;
     pool.cut_traffic(target.index(), Traffic::Migration, "pages")?;
     wait_process_state(&pool, "paused").context("without its source it waits")?;

@@ -4,4 +4,5 @@ mod arguments;
 mod ethernet;
 mod handover;
 mod live;
+mod q35;
 mod queue;

@@ -94,7 +94,6 @@ fn a_vm_migrates_with_its_running_hardware_and_is_reverted_and_cloned() -> Resul
         (&changed["pc"]["cdroms"], &changed["pending"]),
         (&json!(["drivers"]), &json!(["disk_model"]))
     );
-    pool.refuses("vm migrate web --policy post-copy", "q35")?;
     pool.run("vm migrate web --to h2")?;
     let before = writes(&pool, "web")?;
     assert_eq!((pool.vm_host("web")?.as_str(), pool.probe("web")?.boots), ("h2", 1));

@@ -1,11 +1,11 @@
 //! Tests of the PCI bus through the ports that a guest uses.
 
 use super::*;
-use crate::memory::Memory;
 use crate::pci::function::{Doorbell, WINDOW_BYTES};
 use crate::pci::msix::Msix;
 use crate::pci::msix::tests::Sent;
 use crate::virtio::{BlockDevice, EntropyDevice, Interrupt, SeedDisk, SeedState};
+use guest_memory::memory::Memory;
 use types::ByteCount;
 use vmm_sys_util::eventfd::EFD_NONBLOCK;
 

@@ -1,10 +1,10 @@
 //! Tests of the virtio-pci layout (virtio 1.2, 4.1.4), with a driver that uses only the capabilities to find it.
 
 use super::*;
-use crate::memory::Memory;
 use crate::pci::msix::MessageSink;
 use crate::pci::msix::tests::Sent;
 use crate::virtio::entropy::EntropyDevice;
+use guest_memory::memory::Memory;
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::time::Duration;
 use types::ByteCount;

@@ -1,7 +1,7 @@
 //! Completes a block request in guest memory.
 
 use super::super::request::Chain;
-use crate::memory::GuestRam;
+use guest_memory::memory::GuestRam;
 use std::io::Write as _;
 use virtio_queue::{Queue, QueueT};
 

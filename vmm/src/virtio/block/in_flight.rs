@@ -1,9 +1,9 @@
 //! The mutable state of a block device: its queues and the count of in-flight requests.
 
-use crate::memory::GuestRam;
 use crate::virtio::registers::QUEUE_SIZE;
 use crate::virtio::request::{Request, RequestError, parse};
 use crate::virtio::rings::{next_chain, put_back};
+use guest_memory::memory::GuestRam;
 use std::sync::Arc;
 use virtio_queue::{Queue, QueueT as _};
 

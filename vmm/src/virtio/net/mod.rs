@@ -26,8 +26,8 @@ pub use guest_io::tap::Tap;
 use super::device::{Cause, GuestAddresses, Interrupt, VirtioDevice};
 use super::rings::Rings;
 use super::state::{DeviceState, NetState};
-use crate::memory::GuestRam;
 use guest_io::tap::{HEADER_BYTES, Received};
+use guest_memory::memory::GuestRam;
 use guest_net::guard::Verdict;
 use guest_net::snooping::{self, LearnedAddresses};
 use guest_net::{LinkState, NetConfig, dhcp, frame};
@@ -194,6 +194,18 @@ impl NetDevice {
             && let Some(address) = address(self.config.mac)
         {
             self.learned().note(address);
+        }
+    }
+
+    fn announce_address(&self) {
+        if !self.is_link_up() {
+            return;
+        }
+        for frame in frame::announcements(self.config.mac, self.config.ip()) {
+            let whole = [&[0; HEADER_BYTES][..], &frame].concat();
+            if let Err(error) = self.tap.send(&whole) {
+                tracing::warn!(%error, mac = %self.config.mac, "the NIC can't announce its address");
+            }
         }
     }
 
@@ -501,7 +513,7 @@ impl VirtioDevice for NetDevice {
         self.is_link_up.store(state == LinkState::Up, Ordering::SeqCst);
         self.wake_worker();
         // Send frames that announce the NIC's MAC and IP address to the network; this does nothing if the link is down.
-        self.announce();
+        self.announce_address();
     }
 
     fn learned_addresses(&self) -> Option<GuestAddresses> {
@@ -516,15 +528,14 @@ impl VirtioDevice for NetDevice {
     }
 
     fn announce(&self) {
-        if !self.is_link_up() {
-            return;
-        }
-
-        for frame in frame::announcements(self.config.mac, self.config.ip()) {
-            let whole = [&[0; HEADER_BYTES][..], &frame].concat();
-            if let Err(error) = self.tap.send(&whole) {
-                tracing::warn!(%error, mac = %self.config.mac, "the NIC can't announce its address");
-            }
+        self.announce_address();
+        // The worker may hold the lock while it waits for a page during post-copy. Announcements are repeated.
+        if self.is_link_up()
+            && let Ok(mut core) = self.core.try_lock()
+            && core.replies.is_empty()
+        {
+            core.replies.extend(guest_net::multicast::queries(&self.config));
+            self.wake_worker();
         }
     }
 }

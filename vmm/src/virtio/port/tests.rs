@@ -1,8 +1,8 @@
 //! Tests of the guest agent's port, with well-behaved and malicious guests.
 
 use super::*;
-use crate::memory::Memory;
 use crate::virtio::mmio::MmioTransport;
+use guest_memory::memory::Memory;
 use types::ByteCount;
 use vm_memory::{Bytes as _, GuestAddress};
 use vmm_sys_util::eventfd::EFD_NONBLOCK;

@@ -5,7 +5,6 @@
 //! operator.
 
 use super::{cpu_profiles, huge_pages, qemu::qemu_obstacles, reservations::Reserved};
-use crate::replay::OldRule;
 use crate::{
     apply::{network::host_reports::unready_networks, placement::migration_limits::MigrationCounts},
     limits::{STORE_FILLED_PERCENT, STORE_STEP_PERCENT},
@@ -16,6 +15,7 @@ use crate::{
         Store, Vm,
     },
 };
+use crate::{features::Feature, replay::OldRule};
 use std::{
     cmp::Reverse,
     collections::{BTreeMap, BTreeSet},
@@ -336,7 +336,8 @@ impl PoolState {
         let Some(vm) = self.vms.get(&vm).filter(|_| options.policy.is_post_copy()) else { return Vec::new() };
         let (spec, name) = (vm.running_spec(), || vm.name.clone());
         let huge = spec.pages.is_huge().then(|| MemoryRejection::HugePagesOnDemand { vm: name() }.into());
-        let q35 = spec.pc.as_ref().map(|_| PcRejection::PostCopy { vm: name() }.into());
+        let is_refused = spec.pc.is_some() && !self.has_feature(Feature::Q35PostCopy);
+        let q35 = is_refused.then(|| PcRejection::PostCopy { vm: name() }.into());
         huge.into_iter().chain(q35).collect()
     }
 

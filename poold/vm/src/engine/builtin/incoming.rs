@@ -1,9 +1,10 @@
 //! Implements [`TargetVm`] for a real VM, which starts paused with empty memory that the source fills.
 //!
-//! With post-copy, the VM runs before all pages have arrived: see [`vmm::demand`].
+//! With post-copy, the VM runs before all pages have arrived: see [`guest_memory::demand`].
 
 use super::{BuiltinEngine, arrival_log};
-use crate::engine::{Engine, EngineConfig, EngineError, install_held};
+use crate::engine::incoming_memory::IncomingMemory;
+use crate::engine::{Engine, EngineConfig, EngineError, follow_page_supply, install_held};
 use crate::frame::fence::{SharedGate, lock};
 use crate::frame::gate::Hold;
 use bytes::Bytes;
@@ -11,9 +12,9 @@ use migrate::{FaultSink, PageBitmap, PageSupply, TargetVm, VmError};
 use proto::PageIndex;
 use std::fs::File;
 use std::ops::Range;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, Weak};
+use std::sync::{Arc, Weak};
 use tokio::runtime::Handle;
-use vmm::{DemandPaging, Machine, MachineState, MemoryPrefaulter};
+use vmm::{Machine, MachineState};
 
 /// The VM on the target of a migration.
 pub struct IncomingVm {
@@ -22,9 +23,7 @@ pub struct IncomingVm {
     /// The runtime of the process, which outlives the migration's own.
     runtime: Handle,
     gate: SharedGate<dyn Engine>,
-    /// The prefaulter for the guest's memory; `None` once post-copy has started.
-    prefaulter: RwLock<Option<MemoryPrefaulter>>,
-    demand: Mutex<Option<DemandPaging>>,
+    memory: IncomingMemory,
 }
 
 impl IncomingVm {
@@ -44,23 +43,8 @@ impl IncomingVm {
         let engine: Arc<dyn Engine> = engine;
         log_writes(&machine);
         install_held(&gate, engine.clone(), Hold::Incoming)?;
-        let prefaulter = RwLock::new(MemoryPrefaulter::of(machine.memory().clone()));
-        Ok((
-            engine,
-            Self {
-                machine,
-                gate,
-                engine: weak,
-                runtime: Handle::current(),
-                prefaulter,
-                demand: Mutex::new(None),
-            },
-        ))
-    }
-
-    fn demand(&self) -> MutexGuard<'_, Option<DemandPaging>> {
-        // Ignore lock poisoning: the value is only set once and taken once.
-        self.demand.lock().unwrap_or_else(PoisonError::into_inner)
+        let memory = IncomingMemory::new(machine.memory().clone());
+        Ok((engine, Self { machine, gate, engine: weak, runtime: Handle::current(), memory }))
     }
 }
 
@@ -101,59 +85,39 @@ impl TargetVm for IncomingVm {
     }
 
     fn prefault(&self, pages: Range<PageIndex>) {
-        if let Some(ahead) = &*self.prefaulter.read().unwrap_or_else(PoisonError::into_inner) {
-            ahead.prefault(pages);
-        }
+        self.memory.prefault(pages);
     }
 
     fn write_pages(&self, first: PageIndex, data: &[u8]) -> Result<(), VmError> {
-        self.machine.memory().fill_pages(first, data).map_err(|error| VmError::new("fill its memory", error))
+        self.memory.write_pages(first, data)
     }
 
     fn write_pieces(&self, first: PageIndex, pieces: &[Bytes]) -> Result<(), VmError> {
-        self.machine
-            .memory()
-            .fill_pages_vectored(first, pieces)
-            .map_err(|error| VmError::new("fill its memory", error))
+        self.memory.write_pieces(first, pieces)
     }
 
     fn zero_pages(&self, range: Range<PageIndex>) -> Result<(), VmError> {
-        self.machine.memory().zero_pages(range).map_err(|error| VmError::new("zero its memory", error))
+        self.memory.zero_pages(range)
     }
 
     fn read_pages(&self, first: PageIndex, out: &mut [u8]) -> Result<(), VmError> {
-        self.machine.memory().read_pages(first, out).map_err(|error| VmError::new("read its memory", error))
+        self.memory.read_pages(first, out)
     }
 
     fn begin_on_demand(&self, missing: &PageBitmap, faults: FaultSink) -> Result<(), VmError> {
-        // Wait for running prefaults and disable further ones: prefaulting a page that post-copy has yet to deliver
-        // would make it read as zero.
-        drop(self.prefaulter.write().unwrap_or_else(PoisonError::into_inner).take());
-        let runs = missing.runs(0..missing.words().len());
-        let demand = DemandPaging::begin(self.machine.memory().clone(), &runs, faults)
-            .map_err(|error| VmError::new("wait for pages of its memory", error))?;
-        *self.demand() = Some(demand);
-        Ok(())
+        self.memory.begin_on_demand(None, &missing.runs(0..missing.words().len()), faults)
     }
 
     fn place_pages(&self, first: PageIndex, data: &[u8]) -> Result<(), VmError> {
-        match &*self.demand() {
-            Some(demand) => demand.place(first, data).map_err(|error| VmError::new("place pages", error)),
-            None => Err(VmError::new("place pages", "none are missing")),
-        }
+        self.memory.place_pages(first, data)
     }
 
     fn end_on_demand(&self) {
-        drop(self.demand().take());
+        self.memory.end_on_demand();
     }
 
     fn set_page_supply(&self, supply: PageSupply) -> Result<(), VmError> {
-        let mut gate = lock(&self.gate);
-        let changed = match supply {
-            PageSupply::Broken => gate.hold(Hold::Starved),
-            PageSupply::Flows => gate.release(Hold::Starved),
-        };
-        changed.map_err(|error| VmError::new("pause or resume its vCPUs for missing pages", error))
+        follow_page_supply(&mut lock(&self.gate), supply)
     }
 
     fn load_state(&self, state: &[u8]) -> Result<(), VmError> {

@@ -2,7 +2,7 @@
 //!
 //! This file implements [`Engine`]. The other capabilities are:
 //! - [`hotplug`]: hot-plug of disks, NICs and memory.
-//! - [`outgoing`], [`incoming`]: the VM at either end of a live migration. [`throttle`]: vCPU throttling for pre-copy.
+//! - [`outgoing`], [`incoming`]: the VM at either end of a live migration.
 //! - [`suspend`]: saves the VM to a volume and restores it.
 
 mod arrival_log;
@@ -10,7 +10,6 @@ mod hotplug;
 pub mod incoming;
 pub mod outgoing;
 pub mod suspend;
-mod throttle;
 
 use super::{
     BootSource, Engine, EngineConfig, EngineError, EngineExit, EngineStats, EngineStatus, NicAddresses,
@@ -157,7 +156,7 @@ impl From<MachineError> for EngineError {
     }
 }
 
-/// Opens `/dev/kvm` and userfaultfd.
+/// Opens `/dev/kvm`.
 pub(super) fn open_host_devices() {
     vmm::host::open_early();
 }
@@ -165,7 +164,7 @@ pub(super) fn open_host_devices() {
 /// Allocates and frees guest memory, so that a test can check that the sandbox allows it.
 #[cfg(test)]
 pub fn try_allocating_memory(size: ByteCount) -> std::io::Result<()> {
-    vmm::Memory::new(size).map(drop).map_err(std::io::Error::other)
+    guest_memory::Memory::new(size).map(drop).map_err(std::io::Error::other)
 }
 
 /// Starts a thread that waits for the guest's exit and passes it to `on_exit`.

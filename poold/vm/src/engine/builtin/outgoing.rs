@@ -1,10 +1,10 @@
 //! Implements [`SourceVm`] for a real VM.
 
 use super::BuiltinEngine;
-use super::throttle::Throttle;
 use crate::engine::Engine;
 use crate::engine::departure::{Departure, Mobility, drain_devices};
 use crate::engine::suspend::save::Saver;
+use crate::engine::throttle::{Throttle, ThrottleVcpus};
 use crate::frame::fence::{SharedGate, lock};
 use crate::frame::gate::Hold;
 use crate::volumes::VolumeSet;
@@ -23,6 +23,12 @@ use vmm::Machine;
 
 /// Interval between interrupts during the pause. A large request may submit its next part just after one.
 const INTERRUPT_INTERVAL: Duration = Duration::from_millis(1);
+
+impl ThrottleVcpus for Machine {
+    fn rest(&self, vcpu: usize, until: Instant) {
+        self.throttle_vcpu(vcpu, until);
+    }
+}
 
 /// The source VM as seen by one migration attempt.
 pub struct OutgoingVm {

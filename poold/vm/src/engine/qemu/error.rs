@@ -13,6 +13,10 @@ pub enum QemuError {
     #[error("can't {action}: {source}")]
     Io { action: &'static str, source: io::Error },
     #[error(transparent)]
+    Memory(#[from] guest_memory::MemoryError),
+    #[error("post-copy on q35 needs /dev/userfaultfd, which Linux has since 6.1: choose another policy")]
+    NoUserfaultfd,
+    #[error(transparent)]
     Qmp(#[from] QmpError),
     #[error(transparent)]
     Firmware(#[from] FirmwareError),

@@ -4,7 +4,7 @@ use super::QemuEngine;
 use super::devices::{Backend, Device, Hardware, Layout, Presence};
 use super::error::{QemuError, failed};
 use super::export::{Medium, serve, serve_cd};
-use super::keeper::{InheritedFds, Program, Request};
+use super::keeper::{InheritedFds, Program, Request, Userfaultfds};
 use super::nic::NicRelay;
 use super::nvram::VariablesTemplate;
 use super::os::lock;
@@ -13,8 +13,10 @@ use super::{PcConfig, loader, ports, tpm};
 use crate::volumes::DiskBackend;
 use guest_io::serials::serials;
 use guest_io::tap::Tap;
+use guest_memory::{Memory, demand::ForeignMapping};
 use guest_net::NetConfig;
 use nix::sys::memfd::{MFdFlags, memfd_create};
+use nix::sys::stat::{major, minor};
 use proto::pc::{BootDevice, Firmware};
 use qemu::command_line::devices::{Disk, Nic, without_newer_offloads};
 use qemu::command_line::{self, Backends, FirmwareFds, Kernel, Machine, NicBackend, Start, nic_names};
@@ -23,14 +25,14 @@ use qemu::qmp::commands::{Capabilities, QueryCpus};
 use std::fs::File;
 use std::io::{self, BufRead as _, BufReader, Read, Write as _};
 use std::os::fd::OwnedFd;
-use std::os::unix::fs::FileExt as _;
+use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-/// Time that QEMU gets to start, plus the time for each GiB of huge pages, which it clears first.
+/// Time that QEMU gets to start.
 const START_TIMEOUT: Duration = Duration::from_secs(30);
-const TIME_PER_HUGE_GIB: Duration = Duration::from_secs(1);
 
 /// What an engine holds until it starts QEMU.
 pub(super) struct Resources {
@@ -114,7 +116,13 @@ impl QemuEngine {
                 .extend(self.config.reboot_state.arguments(machine.timezone.as_deref(), self.config.tpm));
         }
         let events = self.qmp.subscribe();
-        self.keeper.spawn(Program::Qemu, arguments, machine.timezone.clone(), fds)?;
+        let wanted = self
+            .may_post_copy
+            .load(Ordering::SeqCst)
+            .then(|| self.want_userfaultfds(&mut fds))
+            .transpose()?;
+        *lock(&self.userfaultfds) =
+            self.keeper.spawn(Program::Qemu, arguments, machine.timezone.clone(), wanted, fds)?;
         if let Err(error) = self.wait_until_ready() {
             let cause = self.explain(&error);
             self.kill();
@@ -125,10 +133,29 @@ impl QemuEngine {
         self.supervise(events)
     }
 
+    fn want_userfaultfds(&self, fds: &mut InheritedFds) -> Result<Userfaultfds, QemuError> {
+        let device = guest_memory::userfaultfd::device().ok_or(QemuError::NoUserfaultfd)?;
+        let device = fds.add(device.try_clone().map_err(failed("pass /dev/userfaultfd"))?);
+        Ok(Userfaultfds { device, count: self.memory.areas.len() })
+    }
+
+    /// Returns QEMU's mapping of a shared block, with one of its userfaultfds.
+    pub(super) fn take_mapping(&self, memory: &Memory) -> Result<ForeignMapping, QemuError> {
+        let uffd = lock(&self.userfaultfds).pop().ok_or(QemuError::NoUserfaultfd)?;
+        let [maps] = self.keeper.open(&Request::OpenMaps)?;
+        let file = memory.file().metadata().map_err(failed("find QEMU's memory"))?;
+        // A line of proc_pid_maps(5) has the addresses, permissions, offset, device and inode.
+        let wanted =
+            format!(" rw-s 00000000 {:02x}:{:02x} {} ", major(file.dev()), minor(file.dev()), file.ino());
+        let line = BufReader::new(maps).lines().map_while(Result::ok).find(|line| line.contains(&wanted));
+        let address = line.and_then(|line| u64::from_str_radix(line.split_once('-')?.0, 16).ok());
+        let address = address.ok_or(io::ErrorKind::NotFound).map_err(failed("find QEMU's memory"))?;
+        Ok(ForeignMapping { uffd, address })
+    }
+
     fn wait_until_ready(&self) -> Result<(), QemuError> {
         let machine = &self.config.machine;
-        let huge_gib = if machine.pages.is_huge() { (machine.memory.0 >> 30) as u32 } else { 0 };
-        self.qmp.send(&Capabilities {})?.wait(START_TIMEOUT + TIME_PER_HUGE_GIB * huge_gib)?;
+        self.qmp.send(&Capabilities {})?.wait(START_TIMEOUT)?;
         for cpu in self.qmp.execute(&QueryCpus {})?.iter().take(machine.vcpus as usize) {
             let [stat] = self.keeper.open(&Request::OpenThreadStat { thread: cpu.thread_id })?;
             lock(&self.vcpu_stats).push(stat);
@@ -150,7 +177,15 @@ impl QemuEngine {
         let cdroms = self.config.cdroms.iter().map(cdrom).collect::<Result<Vec<_>, _>>()?;
         let seed =
             layout.seed_bytes.map(|bytes| serve(&self.runtime, Medium::Seed(self.seed.clone()), bytes));
+        let mut share = |name| {
+            let file = self.memory.block(name).map(|memory| memory.file().try_clone());
+            file.transpose()
+                .map(|file| file.map(|file| fds.add(file)))
+                .map_err(failed("share the guest's memory"))
+        };
         let mut backends = Backends {
+            ram: share(command_line::RAM_ID)?.expect("every guest has memory"),
+            hotplug_ram: share(command_line::HOTPLUG_RAM_ID)?,
             qmp: fds.add(resources.qmp),
             serial: fds.add(resources.serial),
             agent: fds.add(ports::connect_agent(self.agent.clone())?),

@@ -2,6 +2,7 @@
 //!
 //! ```text
 //!  QEMU ─┬─ QMP ────────── run, watchdog, hotplug, screen
+//!        ├─ shared files ─ memory, trim
 //!        ├─ stream ─────── migration, suspend
 //!        ├─ NBD ────────── export ─┬─ volume ─▶ block store
 //!        │                         └─ nvram ──▶ firmware volume
@@ -18,6 +19,7 @@ mod hotplug;
 mod keeper;
 mod launch;
 mod loader;
+mod memory;
 pub(super) mod migration;
 mod nic;
 mod nvram;
@@ -29,6 +31,7 @@ mod saved;
 mod screen;
 pub(super) mod suspend;
 mod tpm;
+mod trim;
 mod usage;
 mod volume;
 mod watchdog;
@@ -43,6 +46,7 @@ use error::{QemuError, failed};
 use guest_io::tap::Tap;
 use guest_io::{BlockBackend, MachineBus, PortLink, SeedDisk, SeedState};
 use launch::Resources;
+use memory::SharedMemory;
 use nvram::NvramStore;
 use os::{lock, socket_pair};
 use ports::Serial;
@@ -54,6 +58,8 @@ use qemu::qmp::commands::PressPowerButton;
 use qemu::reboot::RebootState;
 use run::RunState;
 use std::fs::File;
+use std::ops::Range;
+use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -95,6 +101,12 @@ pub struct QemuConfig {
     pub firmware_volume: Option<Arc<dyn BlockBackend>>,
 }
 
+impl QemuConfig {
+    pub(super) fn migrated_pages(&self) -> (u64, Range<u64>) {
+        memory::migrated_pages(&self.pc.machine, self.keeper.accelerator)
+    }
+}
+
 type OnExit = Box<dyn FnOnce(EngineExit) + Send>;
 
 /// A guest in QEMU. It lives as long as the process, since its threads hold references.
@@ -118,6 +130,18 @@ pub struct QemuEngine {
     last_unplug_request: Mutex<Instant>,
     plugged_memory: AtomicU64,
     page_count: u64,
+    memory: SharedMemory,
+    /// Counts the starts and ends of gradual trims, each of which ends the last one.
+    trim_turn: AtomicU64,
+    /// Held while a trim has stopped QEMU.
+    stopping_process: Mutex<()>,
+    /// Set when QEMU has written a record that this release does not know.
+    needs_plain_stream: AtomicBool,
+    /// Whether QEMU is to be launched with `userfaultfds`, one for each shared block.
+    may_post_copy: AtomicBool,
+    userfaultfds: Mutex<Vec<OwnedFd>>,
+    /// Whether any of QEMU's threads may be waiting for a page that post-copy can't deliver.
+    lacks_pages: AtomicBool,
     nvram: Option<Arc<NvramStore>>,
     seed: Arc<SeedDisk>,
     serial: Arc<Serial>,
@@ -132,11 +156,16 @@ pub struct QemuEngine {
 }
 
 impl QemuEngine {
-    /// Creates the engine without starting QEMU. Must be called within the async runtime.
+    /// Creates the engine without starting QEMU, with empty or `retained` memory. Must be called within the async runtime.
     ///
     /// # Errors
     /// A socket, a thread or a tap can't be set up.
-    pub fn new(config: EngineConfig, qemu: QemuConfig) -> Result<Arc<Self>, QemuError> {
+    pub fn new(
+        config: EngineConfig,
+        qemu: QemuConfig,
+        retained: Option<File>,
+    ) -> Result<Arc<Self>, QemuError> {
+        let memory = SharedMemory::new(&qemu.pc.machine, qemu.keeper.accelerator, retained)?;
         let page_count = config.page_count();
         let io = Arc::new(IoControl::default());
         io.gate.set_lease_deadline(config.lease_deadline_ns.clone());
@@ -176,6 +205,13 @@ impl QemuEngine {
             last_unplug_request: Mutex::new(Instant::now()),
             plugged_memory: AtomicU64::new(0),
             page_count,
+            memory,
+            trim_turn: AtomicU64::new(0),
+            stopping_process: Mutex::default(),
+            needs_plain_stream: AtomicBool::new(false),
+            may_post_copy: AtomicBool::new(false),
+            userfaultfds: Mutex::default(),
+            lacks_pages: AtomicBool::new(false),
             seed: Arc::new(
                 SeedDisk::new(seed.unwrap_or_else(|| SeedState::new(0, 0, []))).with_base(base.flatten()),
             ),
@@ -290,13 +326,9 @@ impl Engine for QemuEngine {
     }
 
     fn stats(&self) -> EngineStats {
-        let (vcpus, resident): (_, Vec<_>) = lock(&self.vcpu_stats).iter().filter_map(usage::read).unzip();
+        let vcpus = lock(&self.vcpu_stats).iter().filter_map(usage::read).collect();
         let memory = self.memory();
-        // The process's resident memory includes QEMU's own, but no huge pages.
-        let resident = resident
-            .first()
-            .filter(|_| !self.config.machine.pages.is_huge())
-            .map_or(memory, |it| memory.min(*it));
+        let resident = memory.min(self.memory.resident());
         EngineStats { vcpus, memory, resident }
     }
 }

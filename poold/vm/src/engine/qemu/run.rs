@@ -56,7 +56,7 @@ impl Vcpus for QemuEngine {
                 let _ = self.update_keeper();
                 break;
             }
-            if begun.elapsed() >= BLOCKED_AFTER && !self.io.busy.is_zero() {
+            if begun.elapsed() >= BLOCKED_AFTER && self.may_be_blocked() {
                 break;
             }
             if begun.elapsed() >= REPLY_TIMEOUT {
@@ -108,6 +108,11 @@ impl Vcpus for QemuEngine {
 }
 
 impl QemuEngine {
+    /// Returns whether QEMU may be waiting for this process: for a disk request, or for a page during post-copy.
+    pub(super) fn may_be_blocked(&self) -> bool {
+        !self.io.busy.is_zero() || self.lacks_pages.load(Ordering::SeqCst)
+    }
+
     /// Tells the keeper how long QEMU may run. Fails if one of the processes has exited.
     pub(super) fn update_keeper(&self) -> Result<(), QemuError> {
         let _in_order = lock(&self.updating_keeper);

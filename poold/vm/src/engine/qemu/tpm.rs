@@ -49,7 +49,7 @@ pub(super) fn start(engine: Arc<QemuEngine>, nvram: Arc<NvramStore>) -> Result<O
     let control = format!("type=unixio,clientfd={}", inherited.add(for_swtpm));
     let state = format!("backend-uri=file://{TPM_STATE_FILE}");
     let arguments = ["socket", "--tpm2", "--ctrl", &control, "--tpmstate", &state];
-    keeper.spawn(Program::Swtpm, arguments.map(String::from).to_vec(), None, inherited)?;
+    keeper.spawn(Program::Swtpm, arguments.map(String::from).to_vec(), None, None, inherited)?;
     let (qemu, swtpm) = (Arc::new(qemu), Arc::new(swtpm));
     let commands = CommandRelay { state_file, nvram, engine: engine.clone() };
     let (from, to) = (qemu.clone(), swtpm.clone());

@@ -61,7 +61,7 @@ impl QemuEngine {
             let reply = loop {
                 self.tick()?;
                 query = query.or_else(|_| self.qmp.send(&QueryStatus {}));
-                let is_excused = !self.io.gate.is_open() || !self.io.busy.is_zero();
+                let is_excused = !self.io.gate.is_open() || self.may_be_blocked();
                 silence = if is_excused { Duration::ZERO } else { silence + TICK };
                 match query.as_ref().map_err(QmpError::clone).and_then(|query| query.wait(Duration::ZERO)) {
                     Err(QmpError::Timeout { .. }) if silence < REPLY_TIMEOUT => {}

@@ -12,9 +12,10 @@ use crate::engine::Engine;
 use migrate::SourceHandle;
 use migrate::index::{self, RetainedPages};
 use nix::sys::memfd::{MFdFlags, memfd_create};
-use proto::v1;
+use proto::{PageIndex, v1};
 use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom, Write};
+use std::ops::Range;
 use std::os::fd::{AsRawFd, FromRawFd, RawFd};
 use std::sync::{Arc, OnceLock};
 
@@ -46,10 +47,14 @@ impl RetainedMemory {
         Ok(Self { memory: open(memory)?, index: open(index)? })
     }
 
+    pub fn file(&self) -> &File {
+        &self.memory
+    }
+
     /// Returns the retained memory file and its page hashes. Logs a warning and returns `None` if they are unusable for
-    /// a VM of `page_count` pages.
-    pub fn open(self, page_count: u64) -> Option<(File, RetainedPages)> {
-        match self.read_index(page_count) {
+    /// a VM of `page_count` pages, of which the file must hold `in_file`.
+    pub fn open(self, page_count: u64, in_file: Range<u64>) -> Option<(File, RetainedPages)> {
+        match self.read_index(page_count, in_file) {
             Ok(pages) => Some((self.memory, pages)),
             Err(error) => {
                 tracing::warn!(%error, "the retained memory image is unusable; all memory is transferred from the source");
@@ -58,8 +63,9 @@ impl RetainedMemory {
         }
     }
 
-    fn read_index(&self, page_count: u64) -> io::Result<RetainedPages> {
-        let (memory_bytes, wanted) = (self.memory.metadata()?.len(), page_count * migrate::PAGE_BYTES as u64);
+    fn read_index(&self, page_count: u64, in_file: Range<u64>) -> io::Result<RetainedPages> {
+        let wanted = (in_file.end - in_file.start) * migrate::PAGE_BYTES as u64;
+        let memory_bytes = self.memory.metadata()?.len();
         if memory_bytes != wanted {
             return Err(io::Error::other(format!(
                 "the retained image has {memory_bytes} bytes, but the VM has {wanted}"
@@ -69,7 +75,11 @@ impl RetainedMemory {
         let mut index = &self.index;
         index.seek(SeekFrom::Start(0))?;
         index.take(index::INDEX_BYTES_MAX as u64).read_to_end(&mut bytes)?;
-        index::decode(&bytes, page_count).map_err(io::Error::other)
+        let mut pages = index::decode(&bytes, page_count).map_err(io::Error::other)?;
+        (0..in_file.start)
+            .chain(in_file.end..page_count)
+            .for_each(|page| pages.hashes.set_zero(PageIndex(page)));
+        Ok(pages)
     }
 }
 

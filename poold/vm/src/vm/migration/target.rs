@@ -82,7 +82,7 @@ impl Process {
         let source = fingerprint("source_certificate_sha256", &request.source_certificate_sha256)?;
         let engine_config = self.engine_config("PrepareIncoming")?;
         let vm = self.vm("PrepareIncoming")?;
-        let page_count = engine_config.page_count();
+        let (page_count, in_file) = engine_config.migrated_pages();
         let config = TargetConfig {
             migration: MigrationId(request.migration_id),
             vm: vm.spec.vm,
@@ -96,7 +96,7 @@ impl Process {
         let (identity, gate) = (vm.identity.clone(), vm.gate.clone());
         let kept = self.kept.take();
         Ok(move || {
-            let (memory, kept) = kept.and_then(|kept| kept.open(page_count)).unzip();
+            let (memory, kept) = kept.and_then(|kept| kept.open(page_count, in_file)).unzip();
             let listening =
                 arrival::listen(engine_config, memory, gate, identity, TargetConfig { kept, ..config });
             let (engine, handle) = listening.map_err(|error| failed("PrepareIncoming", &error))?;

@@ -29,7 +29,8 @@ fn assert_confined(qemu: Pid) {
     assert_eq!(status_field(qemu, "Seccomp").unwrap(), "2");
     for fd in std::fs::read_dir(format!("/proc/{qemu}/fd")).unwrap() {
         let target = std::fs::read_link(fd.unwrap().path()).unwrap().display().to_string();
-        let allowed = ["socket:", "anon_inode:", "/memfd:", "/dev/null"];
+        // `/#` begins the name of a nameless file, which holds the guest's memory.
+        let allowed = ["socket:", "anon_inode:", "/memfd:", "/#", "/dev/null"];
         assert!(allowed.iter().any(|kind| target.starts_with(kind)), "QEMU has {target}");
     }
     if Uid::effective().is_root() {

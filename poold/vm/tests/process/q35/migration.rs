@@ -80,10 +80,11 @@ impl Guest {
             Step::Switchover => 8 * SLOW_BYTES_PER_S,
             Step::Proposed => 0,
         };
-        // With an ample limit, QEMU pauses at once and sends nearly everything during the switchover.
+        // With an ample limit, the guest is paused after the first round, and its writes go slowly during the switchover.
         let downtime_ms = if step == Step::Switchover { 1_000_000 } else { 1 };
         let target =
             self.start(|it| (it.bandwidth_bytes_per_s, it.downtime_ms) = (bandwidth, downtime_ms)).await;
+        until("the target's QEMU", || async { target.log().contains("QEMU is ready").then_some(()) }).await;
         match step {
             Step::PreCopy => {
                 let record = || async { self.process.status().await.migration?.record };
@@ -146,7 +147,7 @@ impl Guest {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Step {
     PreCopy,
-    /// The vCPUs are stopped, and QEMU is writing the end of its stream.
+    /// The vCPUs are stopped, and the last pages are being sent.
     Switchover,
     /// Both QEMUs have completed.
     Proposed,
@@ -159,7 +160,7 @@ fn signal_qemu(process: &VmProcess, signal: Signal) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_guest_migrates_there_and_back_with_each_policy_but_post_copy() {
+async fn a_guest_migrates_there_and_back_with_each_policy_of_pre_copy() {
     let mut guest = Guest::boot(&format!("{PROBE} tpm=1"), LONG).await;
     for (policy, connections) in [("default", 4), ("gentle", 1), ("must-finish", 2)] {
         let record = guest
@@ -169,13 +170,9 @@ async fn a_guest_migrates_there_and_back_with_each_policy_but_post_copy() {
             .await;
         assert_eq!(record.connections, connections);
         guest.assert_intact().await;
-        assert!(!record.memory_proved && record.blackout_parts.unwrap().last_pages > 0.0, "{record:?}");
-        assert!(record.bytes_sent > 4 << 20 && record.pages.unwrap().raw > 1024, "{record:?}");
+        assert!(record.memory_proved && record.blackout_parts.unwrap().last_pages > 0.0, "{record:?}");
+        assert!(record.bytes_sent > 4 << 20 && record.pages.unwrap().compressed > 0, "{record:?}");
     }
-    let (_target, request) = guest.prepare(|_| {}).await;
-    let request = v1::StartOutgoingRequest { policy: "post-copy".to_owned(), ..request };
-    let refused = guest.process.client.start_outgoing(request).await.unwrap_err();
-    assert!(refused.message().contains("not supported on q35"), "{refused}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,12 +1,12 @@
 //! Tests of the block device, with a minimal driver and a backend that completes requests immediately or on demand.
 
 use super::*;
-use crate::memory::Memory;
 use crate::virtio::device::{INTERRUPT_CONFIG, INTERRUPT_USED_RING};
 use crate::virtio::mmio::{MmioTransport, QUEUE_NOTIFY};
 use crate::virtio::registers::{DeviceRegisters, Half, Register};
 use guest_io::BlockCompletion;
 use guest_io::SeedState;
+use guest_memory::memory::Memory;
 use std::collections::VecDeque;
 use types::ByteCount;
 use virtio_bindings::virtio_blk::{

@@ -1,8 +1,8 @@
 //! Copies frames between the NIC and its virtqueues. The guest writes the rings, so they are untrusted.
 
 use super::super::rings::next_chain;
-use crate::memory::GuestRam;
 use guest_io::tap::HEADER_BYTES;
+use guest_memory::memory::GuestRam;
 use std::io::{Read as _, Write as _};
 use std::sync::Arc;
 use std::sync::atomic::{Ordering, fence};

@@ -1,7 +1,7 @@
 //! Tests of the NIC's virtqueue handling, with both valid and malicious rings.
 
 use super::*;
-use crate::memory::Memory;
+use guest_memory::memory::Memory;
 use proptest::prelude::*;
 use types::ByteCount;
 

@@ -8,8 +8,8 @@ use super::{
 use crate::{
     Command, Outcome,
     command::{
-        CreateVm, HostCommand, ImageCommand, MigrationCommand, PoolCommand, RestartCause, TemplateCommand,
-        VmCommand, VolumeCommand,
+        CreateVm, HostCommand, ImageCommand, PoolCommand, RestartCause, TemplateCommand, VmCommand,
+        VolumeCommand,
     },
     explain::explain,
     fixture::{GIB, Pool},
@@ -380,10 +380,10 @@ fn post_copy_is_refused_and_only_the_requested_boot_waits_for_a_viewer() {
     assert_eq!(pool.vm(vm).viewer_epoch, Some(pool.epoch(vm)));
     pool.runs(vm);
     let options = MigrationOptions { policy: MigrationPolicy::PostCopy, ..MigrationOptions::default() };
-    assert_eq!(
-        pool.reject(MigrationCommand::StartMigration { vm, target: None, options }.into()),
-        "Q35_POST_COPY"
-    );
+    assert_eq!(pool.state.option_blockers(vm, &options), []);
+    let mut unfinished_upgrade = pool.state.clone();
+    unfinished_upgrade.settings.feature_level = 7;
+    assert_eq!(unfinished_upgrade.option_blockers(vm, &options)[0].reason_code(), "Q35_POST_COPY");
     reboot(&mut pool, vm);
     assert_ne!(pool.vm(vm).viewer_epoch, Some(pool.epoch(vm)));
 }

@@ -19,6 +19,7 @@ use crate::frame::gate::Hold;
 use bytes::Bytes;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
+use guest_memory::{DemandPaging, Memory, MemoryError};
 use migrate::PAGE_BYTES;
 use proto::PageIndex;
 use std::collections::BTreeMap;
@@ -29,8 +30,8 @@ use std::sync::{Arc, OnceLock};
 use storage::View;
 use storage::owner::{ActivationStart, VolumeConfig, VolumeError, VolumeHandle};
 use tokio::sync::{mpsc, oneshot, watch};
+use vmm::StateError;
 use vmm::state::stored;
-use vmm::{DemandPaging, Memory, MemoryError, StateError};
 
 const PAGE: u64 = PAGE_BYTES as u64;
 

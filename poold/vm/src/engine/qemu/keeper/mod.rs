@@ -10,9 +10,10 @@
 mod links;
 mod protocol;
 mod server;
+mod userfaultfd;
 
 pub use protocol::QemuArguments;
-pub(super) use protocol::{Program, Request, TPM_STATE_FILE};
+pub(super) use protocol::{Program, Request, TPM_STATE_FILE, Userfaultfds};
 
 use super::error::QemuError;
 use super::os::{lock, socket_pair, spawn_relay};
@@ -66,7 +67,7 @@ impl Keeper {
     ///
     /// # Safety
     /// This process must have only one thread.
-    pub unsafe fn fork(dir: &Path, arguments: &QemuArguments) -> anyhow::Result<Self> {
+    pub unsafe fn fork(dir: &Path, arguments: &QemuArguments, memory_files: &[File]) -> anyhow::Result<Self> {
         let (ours, theirs) =
             socketpair(AddressFamily::Unix, SockType::SeqPacket, None, SockFlag::SOCK_CLOEXEC)?;
         setsockopt(&ours, sockopt::ReceiveTimeout, &REPLY_TIMEOUT)?;
@@ -76,8 +77,11 @@ impl Keeper {
         }
         // SAFETY: there is no other thread, so the child can do anything.
         if unsafe { fork() }?.is_child() {
+            let kept =
+                Vec::from_iter(memory_files.iter().map(|file| file.as_raw_fd()).chain([theirs.as_raw_fd()]));
             // SAFETY: the child exits below, without using or dropping its other descriptors.
-            let ended = unsafe { close_others(&theirs) }.and_then(|()| server::run(&theirs, dir, arguments));
+            let ended = unsafe { close_others(&kept) }
+                .and_then(|()| server::run(&theirs, dir, arguments, memory_files));
             if let Err(error) = &ended {
                 // The VM process may be gone.
                 let _ = protocol::send(&theirs, &Reply::Err(format!("{error:#}")), &[]);
@@ -97,20 +101,21 @@ impl Keeper {
         })
     }
 
-    /// Starts a program and logs its output.
+    /// Starts a program and logs its output. Returns the `userfaultfds` for its memory.
     pub(super) fn spawn(
         &self,
         program: Program,
         arguments: Vec<String>,
         timezone: Option<String>,
+        userfaultfds: Option<Userfaultfds>,
         mut fds: InheritedFds,
-    ) -> Result<(), QemuError> {
+    ) -> Result<Vec<OwnedFd>, QemuError> {
         tracing::info!(arguments = arguments.join(" "), "starting {}", program.name());
         let ((output, theirs), last) = (socket_pair()?, self.last_output.clone());
         spawn_relay("output", move || log_output(output, &last))?;
         fds.add(theirs);
         let fds: Vec<_> = fds.0.iter().map(AsFd::as_fd).collect();
-        self.exchange(&Request::Spawn { program, arguments, timezone }, &fds).map(drop)
+        self.exchange(&Request::Spawn { program, arguments, timezone, userfaultfds }, &fds)
     }
 
     pub(super) fn call(&self, request: &Request) -> Result<(), QemuError> {
@@ -143,10 +148,10 @@ impl Keeper {
 ///
 /// # Safety
 /// The owners of the other descriptors must never be used or dropped.
-unsafe fn close_others(kept: &OwnedFd) -> anyhow::Result<()> {
+unsafe fn close_others(kept: &[RawFd]) -> anyhow::Result<()> {
     let entries = std::fs::read_dir("/proc/self/fd")?.flatten();
     let open: Vec<RawFd> = entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect();
-    for fd in open.into_iter().filter(|fd| *fd > libc::STDERR_FILENO && *fd != kept.as_raw_fd()) {
+    for fd in open.into_iter().filter(|fd| *fd > libc::STDERR_FILENO && !kept.contains(fd)) {
         // SAFETY: the caller has given the descriptor up.
         unsafe { libc::close(fd) };
     }

@@ -47,13 +47,30 @@ impl Program {
     }
 }
 
+/// Asks for userfaultfds of a new program, which the reply has.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+pub struct Userfaultfds {
+    /// The inherited descriptor of `/dev/userfaultfd`.
+    pub device: RawFd,
+    pub count: usize,
+}
+
 #[derive(Debug, Serialize, Deserialize)]
 pub enum Request {
     /// Starts a program, once. It writes its output to the last attached descriptor, and inherits the others from
     /// [`FIRST_FD`] on.
-    Spawn { program: Program, arguments: Vec<String>, timezone: Option<String> },
+    Spawn {
+        program: Program,
+        arguments: Vec<String>,
+        timezone: Option<String>,
+        userfaultfds: Option<Userfaultfds>,
+    },
     /// Lets QEMU run until this CLOCK_BOOTTIME, and stops it with SIGSTOP from then on. Fails if a program has exited.
     RunUntil { deadline_ns: u64 },
+    /// Also stops QEMU until this CLOCK_BOOTTIME. For `u64::MAX`, the reply comes once all its threads have stopped.
+    Rest { until_ns: u64 },
+    /// Returns a descriptor of the list of QEMU's mappings.
+    OpenMaps,
     /// Creates swtpm's state file, and returns its descriptor.
     CreateTpmState,
     /// Returns a descriptor of the `stat` file of one of QEMU's threads.

@@ -1,16 +1,17 @@
 //! The keeper process's main loop.
 
-use super::links;
-use super::protocol::{self, FIRST_FD, Program, QemuArguments, Reply, Request, TPM_STATE_FILE};
+use super::protocol::{self, FIRST_FD, Program, QemuArguments, Reply, Request, TPM_STATE_FILE, Userfaultfds};
+use super::{links, userfaultfd};
 use crate::confine;
 use crate::frame::clock::{boot_time, until};
 use crate::frame::lease::BootTime;
 use anyhow::{Context as _, anyhow, bail, ensure};
 use nix::errno::Errno;
-use nix::poll::{PollFd, PollFlags, poll};
+use nix::poll::{PollFd, PollFlags, ppoll};
 use nix::sched::{CloneFlags, unshare};
 use nix::sys::prctl;
 use nix::sys::signal::{SigSet, Signal, kill};
+use nix::sys::wait::{Id, WaitPidFlag, WaitStatus, waitid};
 use nix::unistd::Pid;
 use std::fs::File;
 use std::io;
@@ -18,9 +19,10 @@ use std::os::fd::{AsFd, AsRawFd as _, OwnedFd};
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
+use std::time::{Duration, Instant};
 
 /// Longest sleep between two checks of the deadline, whose clock also advances while the host is suspended.
-const TICK_MS: u16 = 250;
+const TICK: Duration = Duration::from_millis(250);
 
 /// The `fcntl` command that chooses the signal of `O_ASYNC`. The `libc` crate lacks it.
 const F_SETSIG: libc::c_int = 10;
@@ -31,13 +33,19 @@ struct Server {
     /// A failure matters only to a VM with a NIC.
     links: io::Result<Vec<[OwnedFd; 2]>>,
     deadline: BootTime,
+    rest_end: BootTime,
     is_stopped: bool,
     /// Reported instead of the exits that the keeper has caused itself.
     exit_before_kill: Option<String>,
 }
 
 /// Enters the sandbox and serves `socket` until the VM process closes it. The programs die with this process.
-pub(super) fn run(socket: &OwnedFd, dir: &Path, arguments: &QemuArguments) -> anyhow::Result<()> {
+pub(super) fn run(
+    socket: &OwnedFd,
+    dir: &Path,
+    arguments: &QemuArguments,
+    memory_files: &[File],
+) -> anyhow::Result<()> {
     prctl::set_name(c"poold-keeper")?;
     // systemd sends SIGTERM to all processes of a scope, but only the VM process can shut the guest down.
     SigSet::from(Signal::SIGTERM).thread_block()?;
@@ -53,21 +61,24 @@ pub(super) fn run(socket: &OwnedFd, dir: &Path, arguments: &QemuArguments) -> an
         unshare(CloneFlags::CLONE_NEWNET).context("can't create a network namespace")?;
         links = links::create_all();
     }
-    confine::emulator::enter(dir, &programs, arguments.qemu_uid)?;
+    confine::emulator::enter(dir, &programs, memory_files, arguments.qemu_uid)?;
     protocol::send(socket, &Reply::Ok(()), &[])?;
     let mut server = Server {
         paths,
         children: Vec::new(),
         links,
         deadline: BootTime(u64::MAX),
+        rest_end: BootTime(0),
         is_stopped: false,
         exit_before_kill: None,
     };
     loop {
+        let before = boot_time();
         server.enforce_deadline()?;
-        let left_ms = u16::try_from(until(boot_time(), server.deadline).as_millis()).unwrap_or(u16::MAX);
-        let timeout_ms = if server.is_stopped { TICK_MS } else { left_ms.min(TICK_MS) };
-        match poll(&mut [PollFd::new(socket.as_fd(), PollFlags::POLLIN)], timeout_ms) {
+        let now = boot_time();
+        let changes = [server.deadline, server.rest_end].into_iter().filter(|time| *time > before);
+        let timeout = changes.map(|time| until(now, time)).fold(TICK, Duration::min);
+        match ppoll(&mut [PollFd::new(socket.as_fd(), PollFlags::POLLIN)], Some(timeout.into()), None) {
             Ok(0) | Err(Errno::EINTR) => continue,
             ready => ready?,
         };
@@ -96,8 +107,25 @@ fn continue_on_input(socket: &OwnedFd) -> nix::Result<()> {
 impl Server {
     fn handle(&mut self, request: Request, fds: Vec<OwnedFd>) -> anyhow::Result<Vec<OwnedFd>> {
         match request {
-            Request::Spawn { program, arguments, timezone } => {
-                self.spawn(program, &arguments, timezone, fds)?
+            Request::Spawn { program, arguments, timezone, userfaultfds } => {
+                let pid = self.spawn(program, &arguments, timezone, userfaultfds, fds)?;
+                if let Some(Userfaultfds { device, count }) = userfaultfds {
+                    return userfaultfd::take(pid, device, count)
+                        .context("post-copy needs ptrace for its page faults");
+                }
+            }
+            Request::Rest { until_ns } => {
+                self.rest_end = BootTime(until_ns);
+                self.enforce_deadline()?;
+                if until_ns == u64::MAX {
+                    self.await_stop().inspect_err(|_| self.rest_end = BootTime(0))?;
+                }
+            }
+            Request::OpenMaps => {
+                let pid = self.qemu().context("QEMU is not running")?;
+                return Ok(vec![
+                    File::open(format!("/proc/{pid}/maps")).context("can't find QEMU's memory")?.into(),
+                ]);
             }
             Request::RunUntil { deadline_ns } => {
                 self.deadline = BootTime(deadline_ns);
@@ -152,8 +180,9 @@ impl Server {
         program: Program,
         arguments: &[String],
         timezone: Option<String>,
+        userfaultfds: Option<Userfaultfds>,
         mut fds: Vec<OwnedFd>,
-    ) -> anyhow::Result<()> {
+    ) -> anyhow::Result<Pid> {
         let name = program.name();
         ensure!(self.children.iter().all(|(other, _)| *other != program), "{name} was already started");
         let path = self.paths.iter().find(|(other, _)| *other == program);
@@ -173,11 +202,28 @@ impl Server {
                 Errno::result(unsafe { libc::dup2(fd.as_raw_fd(), number) })?;
             }
             SigSet::from(Signal::SIGTERM).thread_block()?;
+            if userfaultfds.is_some() {
+                userfaultfd::prepare_child()?;
+            }
             Ok(prctl::set_pdeathsig(Signal::SIGKILL)?)
         };
         // SAFETY: the closure makes only system calls.
         let child = unsafe { command.pre_exec(prepare) }.spawn();
-        self.children.push((program, child.with_context(|| format!("can't run {}", path.display()))?));
+        let child = child.with_context(|| format!("can't run {}", path.display()))?;
+        let pid = Pid::from_raw(child.id().cast_signed());
+        self.children.push((program, child));
+        Ok(pid)
+    }
+
+    /// Waits until all threads of QEMU have stopped. One that waits for a disk or a page may not, and QEMU must not stay
+    /// half stopped for long.
+    fn await_stop(&mut self) -> anyhow::Result<()> {
+        let (pid, begun) = (self.qemu().context("QEMU is not running")?, Instant::now());
+        let flags = WaitPidFlag::WSTOPPED | WaitPidFlag::WNOHANG | WaitPidFlag::WNOWAIT;
+        while waitid(Id::Pid(pid), flags)? == WaitStatus::StillAlive {
+            ensure!(begun.elapsed() < TICK, "QEMU does not stop");
+            std::thread::sleep(Duration::from_micros(50));
+        }
         Ok(())
     }
 
@@ -188,7 +234,7 @@ impl Server {
     }
 
     fn enforce_deadline(&mut self) -> nix::Result<()> {
-        let must_stop = boot_time() >= self.deadline;
+        let must_stop = !(self.rest_end..self.deadline).contains(&boot_time());
         if std::mem::replace(&mut self.is_stopped, must_stop) != must_stop
             && let Some(pid) = self.qemu()
         {

@@ -2,24 +2,20 @@
 
 use super::monitor::{Monitor, StreamError, TICK, call, query};
 use super::write_through::WriteThrough;
-use crate::engine::departure::{Departure, Mobility, drain_devices};
+use crate::engine::departure::{Departure, drain_devices};
 use crate::engine::qemu::QemuEngine;
 use crate::engine::qemu::os;
-use crate::engine::suspend::save::Saver;
 use crate::engine::{Engine as _, EngineError};
 use crate::frame::fence::lock;
 use crate::frame::gate::{Hold, Vcpus as _};
 use migrate::stream::{FinishedStream, StreamLimits, StreamProgress, StreamSource};
-use migrate::{
-    Identity, PAGE_BYTES, PauseMode, PausedVm, SourceConfig, SourceHandle, SourceTask, SpawnError, VmError,
-};
-use proto::{CpuFeatures, MemoryPages};
+use migrate::{PAGE_BYTES, PauseMode, PausedVm, VmError};
+use proto::MemoryPages;
 use qemu::qmp::commands::QueryStatus;
 use qemu::qmp::migration::{
     Cancel, Capability, Continue, Migrate, Migration, Phase, QueryMigration, SetLimits, SetThrottle,
 };
 use qemu::qmp::{Command, REPLY_TIMEOUT};
-use std::fs::File;
 use std::net::Shutdown;
 use std::os::unix::net::UnixStream;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -35,33 +31,6 @@ const FINISHED: &str = "postmigrate";
 /// Remaining memory, in pages, below which QEMU may pause within a second: it skips zero pages at several GiB/s.
 const NEAR_END_PAGES: u64 = (8 << 30) / PAGE_BYTES as u64;
 
-impl Mobility for QemuEngine {
-    fn migrate(
-        self: Arc<Self>,
-        departure: Departure,
-        identity: Identity,
-        config: SourceConfig,
-    ) -> Result<SourceHandle, SpawnError> {
-        SourceTask::spawn_stream(identity, config, OutgoingStream::new(self, departure))
-    }
-
-    fn saver(self: Arc<Self>, departure: Departure) -> Arc<dyn Saver> {
-        OutgoingStream::new(self, departure)
-    }
-
-    fn missing_cpu_features(&self, features: &CpuFeatures) -> Vec<String> {
-        self.config.machine.cpu.missing_in(features)
-    }
-
-    fn post_copy_obstacle(&self) -> Option<&'static str> {
-        Some("post-copy is not supported on q35, where QEMU copies the memory; use must-finish")
-    }
-
-    fn retainable_memory(&self) -> Option<&File> {
-        None
-    }
-}
-
 /// The source of one migration or save.
 pub struct OutgoingStream {
     engine: Arc<QemuEngine>,
@@ -73,7 +42,8 @@ pub struct OutgoingStream {
 }
 
 impl OutgoingStream {
-    fn new(engine: Arc<QemuEngine>, departure: Departure) -> Arc<Self> {
+    pub(super) fn new(engine: Arc<QemuEngine>, departure: Departure) -> Arc<Self> {
+        engine.end_trim();
         let (layout, monitor, is_interrupted, write_through) = Default::default();
         Arc::new(Self { engine, departure, layout, monitor, is_interrupted, write_through })
     }
@@ -110,6 +80,46 @@ impl OutgoingStream {
             error.to_string()
         };
         VmError::new("send its state", cause)
+    }
+
+    pub(super) fn query(&self) -> Result<Migration, VmError> {
+        query(&self.engine.qmp, &|| self.is_interrupted()).map_err(|error| self.failed(error))
+    }
+
+    /// Waits until QEMU has stopped the vCPUs for its switchover.
+    pub(super) fn await_switchover(&self) -> Result<(), VmError> {
+        self.wait_for(Phase::PreSwitchover).map(drop)
+    }
+
+    /// Closes the run gate. Returns the time since the vCPUs stopped, if they have run until this migration.
+    pub(super) fn hold(&self) -> Result<Duration, VmError> {
+        let mut gate = lock(&self.departure.gate);
+        let was_running = gate.holds().is_empty();
+        gate.hold(Hold::Outgoing).map_err(|error| VmError::new("stop its vCPUs", error))?;
+        let stopped = self.monitor().wait_event(Duration::ZERO);
+        Ok(stopped.filter(|_| was_running).map_or(Duration::ZERO, |stopped| stopped.elapsed()))
+    }
+
+    /// Lets QEMU write the rest of the stream, and drains the devices. The gate was closed at `held`, after `pause`.
+    pub(super) fn complete(
+        &self,
+        mode: PauseMode,
+        pause: Duration,
+        held: Instant,
+    ) -> Result<FinishedStream, VmError> {
+        // QEMU can't answer the watchdog while it writes the rest. The caller has its own deadline.
+        let excuse = self.engine.io.busy.enter();
+        self.call(&Continue { state: Phase::PreSwitchover })?;
+        let (progress, last_pages) = (progress(&self.wait_for(Phase::Completed)?), held.elapsed());
+        drop(excuse);
+        *os::lock(&self.write_through) = None;
+        if self.layout.get() != Some(&self.engine.save_layout()) {
+            return Err(VmError::new("send its state", "its devices changed meanwhile; try again"));
+        }
+        drain_devices(|deadline| self.engine.drain(deadline))?;
+        let last_sequences = self.departure.runtime.block_on(self.departure.drain_volumes(mode))?;
+        let paused = PausedVm { last_sequences, pause, drain: held.elapsed() - last_pages };
+        Ok(FinishedStream { paused, last_pages, progress })
     }
 
     /// Ends QEMU's migration at any step, and returns the run state in which that leaves it.
@@ -202,8 +212,7 @@ impl StreamSource for OutgoingStream {
 
     fn progress(&self, timeout: Duration) -> Result<StreamProgress, VmError> {
         self.monitor().wait_event(timeout);
-        let migration = query(&self.engine.qmp, &|| self.is_interrupted());
-        migration.map(|migration| progress(&migration)).map_err(|error| self.failed(error))
+        self.query().map(|migration| progress(&migration))
     }
 
     fn set_limits(&self, limits: StreamLimits) -> Result<(), VmError> {
@@ -214,29 +223,9 @@ impl StreamSource for OutgoingStream {
     fn finish(&self, mode: PauseMode) -> Result<FinishedStream, VmError> {
         // Without a downtime limit, QEMU switches over at its next estimate. The guest runs until then.
         self.call(&SetLimits::downtime(Duration::MAX))?;
-        self.wait_for(Phase::PreSwitchover)?;
-        let stopped = self.monitor().wait_event(Duration::ZERO);
-        let was_running = {
-            let mut gate = lock(&self.departure.gate);
-            let was_running = gate.holds().is_empty();
-            gate.hold(Hold::Outgoing).map_err(|error| VmError::new("stop its vCPUs", error))?;
-            was_running
-        };
-        let pause = stopped.filter(|_| was_running).map_or(Duration::ZERO, |stopped| stopped.elapsed());
-        let held = Instant::now();
-        // QEMU can't answer the watchdog while it writes the rest. The caller has its own deadline.
-        let excuse = self.engine.io.busy.enter();
-        self.call(&Continue { state: Phase::PreSwitchover })?;
-        let (progress, last_pages) = (progress(&self.wait_for(Phase::Completed)?), held.elapsed());
-        drop(excuse);
-        *os::lock(&self.write_through) = None;
-        if self.layout.get() != Some(&self.engine.save_layout()) {
-            return Err(VmError::new("send its state", "its devices changed meanwhile; try again"));
-        }
-        drain_devices(|deadline| self.engine.drain(deadline))?;
-        let last_sequences = self.departure.runtime.block_on(self.departure.drain_volumes(mode))?;
-        let paused = PausedVm { last_sequences, pause, drain: held.elapsed() - last_pages };
-        Ok(FinishedStream { paused, last_pages, progress })
+        self.await_switchover()?;
+        let pause = self.hold()?;
+        self.complete(mode, pause, Instant::now())
     }
 
     fn save_state(&self) -> Vec<u8> {
@@ -264,6 +253,7 @@ impl StreamSource for OutgoingStream {
             "shutdown" => Ok(()),
             state => self.release(state).map_err(|error| VmError::new("resume its vCPUs", error)),
         });
+        self.engine.trim_gradually();
         // The engine reports the end of the guest or of QEMU, and knows whether it is a crash.
         if self.engine.qmp.closed().is_some() { Ok(()) } else { resumed }
     }

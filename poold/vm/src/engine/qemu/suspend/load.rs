@@ -45,7 +45,8 @@ async fn load(
     check_disks(&known, &volumes.recover().await?)?;
     volume.activate(memory, ActivationStart::Recover).await?;
     let (engine, target) =
-        blocking("build the VM", move || IncomingStream::build(config, qemu, &gate, Hold::Stored)).await?;
+        blocking("build the VM", move || IncomingStream::build(config, qemu, None, &gate, Hold::Stored))
+            .await?;
     let block = volume.read(0, BLOCK_BYTES).await?;
     let header = Header::decode(&block, volume.size_bytes(), target.machine_type()).map_err(unusable)?;
     let (layout, host_state) =

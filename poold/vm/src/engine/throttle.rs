@@ -18,16 +18,10 @@ const PERIOD: Duration = Duration::from_millis(20);
 /// Maximum vCPU throttling, in percent. The guest must keep making some progress, or its clocks and watchdogs fail.
 pub const PERCENT_MAX: u8 = 99;
 
-/// Interface for throttling vCPUs, implemented by `vmm::Machine` in production and by a mock in tests.
+/// Interface for throttling vCPUs, which each engine implements.
 pub trait ThrottleVcpus {
     /// Keeps one vCPU out of the guest until the given time.
     fn rest(&self, vcpu: usize, until: Instant);
-}
-
-impl ThrottleVcpus for vmm::Machine {
-    fn rest(&self, vcpu: usize, until: Instant) {
-        Self::throttle_vcpu(self, vcpu, until);
-    }
 }
 
 /// Handle to the vCPU throttling of one VM.

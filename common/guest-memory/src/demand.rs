@@ -16,8 +16,8 @@
 //! The ioctls are defined here, following linux/userfaultfd.h and userfaultfd(2), because the `userfaultfd` crate needs
 //! libclang.
 
+use crate::error::MemoryError;
 use crate::memory::{Memory, ReportsHeld};
-use crate::memory_error::MemoryError;
 use nix::errno::Errno;
 use std::fs::File;
 use std::io::{self, Read};
@@ -100,6 +100,14 @@ struct Mapping {
     pages: u64,
 }
 
+/// Another process's mapping of a whole memory file.
+#[derive(Debug)]
+pub struct ForeignMapping {
+    /// A userfaultfd that the other process has created.
+    pub uffd: OwnedFd,
+    pub address: u64,
+}
+
 struct Shared {
     uffd: OwnedFd,
     mappings: Vec<Mapping>,
@@ -140,18 +148,43 @@ impl DemandPaging {
         missing: &[Range<PageIndex>],
         faults: FaultSink,
     ) -> Result<Self, MemoryError> {
+        let mappings = memory.regions().map(|(region, first)| Mapping {
+            address: region.as_ptr() as u64,
+            first: first.0,
+            pages: region.len() / PAGE,
+        });
+        let mappings = mappings.collect();
+        Self::begin_on(memory, crate::userfaultfd::create().map_err(failed)?, mappings, missing, faults)
+    }
+
+    /// Like [`Self::begin`], for the threads of another process. This process must not read the missing pages, because
+    /// that would fill them with zeros.
+    ///
+    /// # Errors
+    /// The descriptor is no new userfaultfd, or its process has no such mapping.
+    pub fn begin_foreign(
+        memory: Arc<Memory>,
+        ForeignMapping { uffd, address }: ForeignMapping,
+        missing: &[Range<PageIndex>],
+        faults: FaultSink,
+    ) -> Result<Self, MemoryError> {
+        let mappings = vec![Mapping { address, first: 0, pages: memory.page_count() }];
+        Self::begin_on(memory, uffd, mappings, missing, faults)
+    }
+
+    fn begin_on(
+        memory: Arc<Memory>,
+        uffd: OwnedFd,
+        mappings: Vec<Mapping>,
+        missing: &[Range<PageIndex>],
+        faults: FaultSink,
+    ) -> Result<Self, MemoryError> {
         if memory.pages().is_huge() {
             return Err(MemoryError::HugeOnDemand);
         }
-        let uffd = open().map_err(failed)?;
-        let mappings: Vec<_> = memory
-            .regions()
-            .map(|(region, first)| Mapping {
-                address: region.as_ptr() as u64,
-                first: first.0,
-                pages: region.len() / PAGE,
-            })
-            .collect();
+        let mut api = Api { api: UFFD_API, features: UFFD_FEATURE_MISSING_SHMEM, ioctls: 0 };
+        // SAFETY: `uffd` is a valid descriptor, and `api` has the layout that the ioctl expects.
+        checked(unsafe { ioctl_with_mut_ref(&uffd, UFFDIO_API(), &mut api) }).map_err(failed)?;
         let words = (0..memory.page_count().div_ceil(64)).map(|_| AtomicU64::new(0)).collect();
         for mapping in &mappings {
             let range = AddressRange { start: mapping.address, len: mapping.pages * PAGE };
@@ -238,14 +271,6 @@ impl Drop for DemandPaging {
             let _ = thread.join();
         }
     }
-}
-
-fn open() -> io::Result<OwnedFd> {
-    let uffd = crate::host::userfaultfd()?;
-    let mut api = Api { api: UFFD_API, features: UFFD_FEATURE_MISSING_SHMEM, ioctls: 0 };
-    // SAFETY: `uffd` is a valid descriptor, and `api` has the layout that the ioctl expects.
-    checked(unsafe { ioctl_with_mut_ref(&uffd, UFFDIO_API(), &mut api) })?;
-    Ok(uffd)
 }
 
 /// Iterates over the bitmap words that cover a page range, with the mask of the range in each word.

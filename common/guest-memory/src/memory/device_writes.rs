@@ -21,7 +21,7 @@ pub struct DeviceWrites {
 
 impl DeviceWrites {
     /// Clears all bits.
-    pub(crate) fn reset(&self) {
+    pub fn reset(&self) {
         for (is_marked, words) in self.groups.iter().zip(self.words.chunks(GROUP_WORDS)) {
             // The order is the reverse of `mark_dirty`, so a bit that survives has its group marked.
             if is_marked.swap(false, SeqCst) {
@@ -31,7 +31,7 @@ impl DeviceWrites {
     }
 
     /// ORs the bitmap into `into`.
-    pub(crate) fn fetch(&self, into: &mut [u64]) {
+    pub fn fetch(&self, into: &mut [u64]) {
         let parts = into.chunks_mut(GROUP_WORDS).zip(self.words.chunks(GROUP_WORDS));
         for ((into, words), _) in parts.zip(&self.groups).filter(|(_, is_marked)| is_marked.load(SeqCst)) {
             into.iter_mut().zip(words).for_each(|(into, word)| *into |= word.load(SeqCst));
@@ -39,7 +39,7 @@ impl DeviceWrites {
     }
 
     /// Clears the bits that are set in `masks`, which begin at word `first`.
-    pub(crate) fn clear(&self, first: usize, masks: &[u64]) {
+    pub fn clear(&self, first: usize, masks: &[u64]) {
         for (word, mask) in self.words.iter().skip(first).zip(masks) {
             word.fetch_and(!mask, SeqCst);
         }

@@ -5,7 +5,7 @@
 //! is never attached to the mount tree and disappears with its only file. That needs a privilege which a sandboxed
 //! process has dropped, so the file is created beforehand.
 //!
-//! Guest accesses still allocate single pages, because [`crate::Memory`] disables huge pages for its mapping. If no
+//! Accesses through [`crate::Memory`] still allocate single pages, because it disables huge pages for its mapping. If no
 //! such tmpfs can be created, guest memory uses a memfd.
 
 use nix::errno::Errno;
@@ -24,18 +24,23 @@ const MOUNT_ATTR_NOEXEC: libc::c_uint = 8;
 
 const MODE: libc::mode_t = 0o600;
 
-/// The guest memory file created before privileges were dropped, held until the process builds its machine.
-static EARLY: OnceLock<Mutex<Option<File>>> = OnceLock::new();
+/// The memory files that were created before privileges were dropped, held until the process builds its machine.
+static EARLY: OnceLock<Mutex<Vec<File>>> = OnceLock::new();
 
-/// Creates the guest memory file in advance. Call this before the process drops its privileges.
-pub(crate) fn make_early() {
-    EARLY.get_or_init(|| Mutex::new(try_make()));
+/// Creates up to `count` files in advance, and returns a second descriptor of each. Call this once, before the process
+/// drops its privileges.
+///
+/// # Errors
+/// The process has too many open files.
+pub fn make_early(count: usize) -> io::Result<Vec<File>> {
+    let early = EARLY.get_or_init(|| Mutex::new((0..count).map_while(|_| try_make()).collect()));
+    early.lock().unwrap_or_else(PoisonError::into_inner).iter().map(File::try_clone).collect()
 }
 
 /// Returns an empty memory file, or `None` if the kernel or the process's privileges don't allow one.
 pub(crate) fn take() -> Option<File> {
     match EARLY.get() {
-        Some(early) => early.lock().unwrap_or_else(PoisonError::into_inner).take(),
+        Some(early) => early.lock().unwrap_or_else(PoisonError::into_inner).pop(),
         None => try_make(),
     }
 }

@@ -15,7 +15,7 @@ mod device_writes;
 
 pub use device_writes::DeviceWrites;
 
-use crate::memory_error::MemoryError;
+use crate::error::MemoryError;
 use crate::{huge_pages, memory_file};
 use bytes::Bytes;
 use nix::errno::Errno;
@@ -81,7 +81,7 @@ pub struct Memory {
 }
 
 /// Guard that keeps freed guest pages from being returned to the host, until it is dropped.
-pub(crate) struct ReportsHeld {
+pub struct ReportsHeld {
     _hold: Arc<()>,
 }
 
@@ -205,18 +205,21 @@ impl Memory {
     }
 
     /// Returns the guest address range for hot-plugged memory, which may be empty.
-    pub(crate) fn hotplug_region(&self) -> Range<u64> {
+    #[must_use]
+    pub fn hotplug_region(&self) -> Range<u64> {
         let start = hotplug_start(self.boot);
         start..start + (self.size.0 - self.boot.0)
     }
 
     /// Returns the size of each part of the hot-plug region. The last part may be smaller.
-    pub(crate) fn part_bytes(&self) -> u64 {
+    #[must_use]
+    pub fn part_bytes(&self) -> u64 {
         part_bytes(self.size.0 - self.boot.0)
     }
 
     /// Returns the index of the first memory region that belongs to hot-plug memory.
-    pub(crate) fn first_part(&self) -> usize {
+    #[must_use]
+    pub fn first_part(&self) -> usize {
         layout(self.boot, self.boot).len()
     }
 
@@ -244,7 +247,7 @@ impl Memory {
     }
 
     /// Iterates over the memory regions, each with the index of its first page.
-    pub(crate) fn regions(&self) -> impl Iterator<Item = (&GuestRegionMmap<DeviceWrites>, PageIndex)> {
+    pub fn regions(&self) -> impl Iterator<Item = (&GuestRegionMmap<DeviceWrites>, PageIndex)> {
         let mut next = 0;
         self.ram.iter().map(move |region| {
             let first = PageIndex(next);
@@ -322,6 +325,16 @@ impl Memory {
                 .read_slice(&mut out[part], address)
                 .map_err(|error| MemoryError::Map { cause: error.to_string() })
         })
+    }
+
+    /// Like [`Self::read_pages`], but through the file. That is faster for pages that this process has not mapped yet, and
+    /// does not allocate the pages that are absent.
+    ///
+    /// # Errors
+    /// The range is outside of guest memory.
+    pub fn read_file(&self, first: PageIndex, out: &mut [u8]) -> Result<(), MemoryError> {
+        self.check(first, (out.len() as u64).div_ceil(PAGE))?;
+        self.file.read_exact_at(out, first.0 * PAGE).map_err(MemoryError::Examine)
     }
 
     /// Copies whole pages into guest memory. The write is recorded in the device bitmap, not in KVM's dirty log.
@@ -429,19 +442,21 @@ impl Memory {
     ///
     /// # Errors
     /// The memory file can't be examined.
-    pub(crate) fn allocated_size(&self) -> Result<ByteCount, MemoryError> {
+    pub fn allocated_size(&self) -> Result<ByteCount, MemoryError> {
         let metadata = self.file.metadata().map_err(MemoryError::Examine)?;
         Ok(ByteCount(metadata.blocks() * STAT_BLOCK_BYTES))
     }
 
     /// Returns whether a hold currently prevents guest pages from being released to the host.
-    pub(crate) fn is_held(&self) -> bool {
+    #[must_use]
+    pub fn is_held(&self) -> bool {
         Arc::strong_count(&self.holds) > 1
     }
 
     /// Suspends returning pages to the host until the guard is dropped. Used while pages are still arriving by demand
     /// paging.
-    pub(crate) fn hold_reports(&self) -> ReportsHeld {
+    #[must_use]
+    pub fn hold_reports(&self) -> ReportsHeld {
         ReportsHeld { _hold: self.holds.clone() }
     }
 
@@ -450,7 +465,7 @@ impl Memory {
     ///
     /// # Errors
     /// The range doesn't start in guest memory, or `fallocate` fails.
-    pub(crate) fn return_to_host(&self, address: GuestAddress, bytes: u64) -> Result<(), MemoryError> {
+    pub fn return_to_host(&self, address: GuestAddress, bytes: u64) -> Result<(), MemoryError> {
         self.return_to_host_while(address, bytes, || true)?;
         Ok(())
     }
@@ -460,7 +475,7 @@ impl Memory {
     ///
     /// # Errors
     /// Fails in the same cases as [`Self::return_to_host`].
-    pub(crate) fn return_to_host_while(
+    pub fn return_to_host_while(
         &self,
         address: GuestAddress,
         bytes: u64,

@@ -3,7 +3,7 @@
 //! The kernel reserves huge pages (`vm.nr_hugepages`) and uses them for nothing else. A memory file allocates all its
 //! pages at creation, so that a guest can't crash later for lack of one.
 
-use crate::memory_error::MemoryError;
+use crate::error::MemoryError;
 use kvm_host::huge_memory;
 use nix::fcntl::{FallocateFlags, fallocate};
 use nix::sys::memfd::{MFdFlags, memfd_create};
