@@ -50,10 +50,34 @@ pub fn hypervisor_pid(pool: &Pool, vm: &str) -> Result<i32> {
 pub struct GuestSpec<'a> {
     pub machine: Machine,
     pub kernel: &'a Path,
-    pub initrd: &'a Path,
+    /// A file with the content of half the guest's memory. As an initrd, its verification would count as migration time.
+    pub content: &'a Path,
+    pub content_place: ContentPlace,
     pub cmdline: &'a str,
     pub memory_mib: u64,
     pub working_set_pages: u64,
+}
+
+/// The part of a guest's memory that holds its content.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ContentPlace {
+    Nowhere,
+    /// The memory from the start of the working set.
+    WorkingSet,
+    AboveWorkingSet,
+}
+
+impl GuestSpec<'_> {
+    /// Waits until the guest in process `pid` has written its whole working set, and gives it its content.
+    pub fn settle(&self, pid: i32) -> Result<()> {
+        WalkProgress::wait(pid, 2 * self.working_set_pages)?;
+        let address = match self.content_place {
+            ContentPlace::Nowhere => return Ok(()),
+            ContentPlace::WorkingSet => 16 << 20,
+            ContentPlace::AboveWorkingSet => 384 << 20,
+        };
+        GuestMemory::of(pid)?.fill(address, &std::fs::read(self.content)?)
+    }
 }
 
 /// Measured results of one live migration.

@@ -5,7 +5,7 @@ use super::memory::FreeMemory;
 use ::tests::debian::systems::newer_qemu;
 use ::tests::fabric::in_namespace;
 use ::tests::{Accelerator, Pool, Running, wait_until};
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use serde_json::{Value, json};
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
@@ -20,8 +20,8 @@ const PATIENCE: Duration = Duration::from_secs(120);
 /// qemu's migration bandwidth limit, set far above any link's speed so that it does not affect the result.
 const BANDWIDTH_BYTES_PER_S: u64 = 100 << 30;
 
-/// qemu's downtime limit, left at its default value.
-pub const DOWNTIME_LIMIT_MS: u64 = 300;
+/// qemu's downtime limit, which is the default of a pool.
+const DOWNTIME_LIMIT_MS: u64 = 30;
 
 /// Number of multifd channels; equal to the core count of the project's benchmark machines.
 const CHANNELS: u64 = 2;
@@ -114,7 +114,7 @@ impl Qemu {
         // Like a pool, add the 8 KiB without which an emulated CPU loses dirty pages.
         let padding_kib = if guest.machine == Machine::Q35(Accelerator::Tcg) { 8 } else { 0 };
         command.arg("-m").arg(format!("{}K", (guest.memory_mib << 10) + padding_kib));
-        command.arg("-kernel").arg(guest.kernel).arg("-initrd").arg(guest.initrd);
+        command.arg("-kernel").arg(guest.kernel);
         command.args(["-append", guest.cmdline]);
         command.arg("-serial").arg(format!("file:{}", console.display()));
         command.arg("-qmp").arg(format!("unix:{},server=on,wait=off", socket.display()));
@@ -164,23 +164,6 @@ impl Qemu {
         self.child.id().cast_signed()
     }
 
-    /// Returns qemu's CPU time in seconds, including exited threads and excluding vCPU threads.
-    fn cpu_s(&self) -> Result<f64> {
-        let process = PathBuf::from(format!("/proc/{}", self.child.id()));
-        let read = |dir: &Path| -> Result<u64> {
-            let stat = fs::read_to_string(dir.join("stat"))?;
-            ticks(&stat).with_context(|| format!("{stat} is not a valid stat file"))
-        };
-        let mut spent = read(&process)?;
-        for thread in fs::read_dir(process.join("task"))? {
-            let dir = thread?.path();
-            if fs::read_to_string(dir.join("comm")).is_ok_and(|name| name.starts_with("CPU ")) {
-                spent = spent.saturating_sub(read(&dir)?);
-            }
-        }
-        Ok(spent as f64 / TICKS_PER_SECOND)
-    }
-
     fn read(&mut self) -> Result<Value> {
         let mut line = String::new();
         self.stream.read_line(&mut line)?;
@@ -212,14 +195,14 @@ pub fn migrate(
 ) -> Result<MigrationMetrics> {
     fs::write(pool.dir().join("keys.psk"), format!("bench:{}\n", "5a".repeat(32)))?;
     let mut source = Qemu::start(pool, 0, guest, mode, &[])?;
-    // Wait until the guest has written its whole working set.
-    WalkProgress::wait(source.pid(), 2 * guest.working_set_pages)?;
+    guest.settle(source.pid())?;
     let speed = WalkProgress::speed(source.pid())?;
     let mut target = Qemu::start(pool, 1, guest, mode, &["-incoming", "defer"])?;
     let uri = format!("tcp:{}:{PORT}", pool.host(1).address().ip());
     target.ask("migrate-incoming", json!({"uri": uri}))?;
     memory.prepare(TARGET_MEMORY_BYTES)?;
-    let (cpu_s, before) = (source.cpu_s()? + target.cpu_s()?, WalkProgress::of(source.pid())?);
+    let spent_s = |source: &Qemu, target: &Qemu| anyhow::Ok(cpu_s(source.pid())? + cpu_s(target.pid())?);
+    let (before_s, before) = (spent_s(&source, &target)?, WalkProgress::of(source.pid())?);
     source.ask("migrate", json!({"uri": uri}))?;
     let found = wait_until(PATIENCE, "qemu's migration completes", || {
         let found = source.ask("query-migrate", json!({}))?;
@@ -230,7 +213,7 @@ pub fn migrate(
             _ => Ok(None),
         }
     })?;
-    let cpu_s = source.cpu_s()? + target.cpu_s()? - cpu_s;
+    let spent_s = spent_s(&source, &target)? - before_s;
     // Check that the guest's memory has arrived and that the guest makes progress on the target.
     let after = WalkProgress::of(target.pid())?;
     WalkProgress::wait(target.pid(), 1)?;
@@ -240,9 +223,28 @@ pub fn migrate(
         total_ms,
         downtime_ms: number(&found["downtime"])?,
         bytes: number(&found["ram"]["transferred"])?,
-        cpu_s,
+        cpu_s: spent_s,
         lost_share: before.lost_share(after, speed, total_ms),
     })
+}
+
+/// Returns qemu's CPU time in seconds, including exited threads and excluding vCPU threads.
+pub fn cpu_s(pid: i32) -> Result<f64> {
+    let process = PathBuf::from(format!("/proc/{pid}"));
+    let read = |dir: &Path| -> Result<u64> {
+        let stat = fs::read_to_string(dir.join("stat"))?;
+        ticks(&stat).with_context(|| format!("{stat} is not a valid stat file"))
+    };
+    let (mut spent, mut has_vcpu) = (read(&process)?, false);
+    for thread in fs::read_dir(process.join("task"))? {
+        let dir = thread?.path();
+        if fs::read_to_string(dir.join("comm")).is_ok_and(|name| name.starts_with("CPU ")) {
+            (spent, has_vcpu) = (spent.saturating_sub(read(&dir)?), true);
+        }
+    }
+    // The time of a vCPU thread that has exited can't be subtracted.
+    ensure!(has_vcpu, "qemu {pid} has no vCPU thread");
+    Ok(spent as f64 / TICKS_PER_SECOND)
 }
 
 /// Parses the sum of user and system time, in clock ticks, from a `stat` file; see proc_pid_stat(5).

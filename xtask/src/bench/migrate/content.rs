@@ -1,4 +1,4 @@
-//! The content of the benchmark guest's memory, which it gets as an initrd.
+//! The content of the benchmark guest's memory.
 
 use anyhow::{Context as _, Result, ensure};
 use clap::ValueEnum;
@@ -12,7 +12,7 @@ const BYTES: u64 = 512 << 20;
 /// Directory with the programs, libraries and data files that a guest's page cache would hold.
 const SYSTEM_FILES: &str = "/usr";
 
-/// Content of the initrd, which fills half of the guest's memory.
+/// Content of half of the guest's memory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Content {
     /// Incompressible bytes

@@ -25,7 +25,7 @@ const SAMPLES_PER_LISTING: usize = 10;
 #[derive(Debug, Args)]
 pub(super) struct DowntimeOptions {
     /// Also measures the released programs in this directory
-    #[arg(long, requires = "downtimes")]
+    #[arg(long)]
     released: Option<PathBuf>,
     /// Also measures with each sync delayed by this many milliseconds, on all hosts
     #[arg(long, requires = "downtimes", value_parser = clap::value_parser!(u32).range(1..=1000))]
@@ -33,6 +33,14 @@ pub(super) struct DowntimeOptions {
     /// Gives the guest this much memory, and no content besides its working set
     #[arg(long, requires = "downtimes", value_parser = clap::value_parser!(u64).range(64..))]
     guest_mib: Option<u64>,
+}
+
+impl DowntimeOptions {
+    /// Returns a pool of the released programs, if they are to be measured too.
+    pub(super) fn released_pool(&self, environment: &Environment) -> Result<Option<::tests::PoolBuilder>> {
+        let Some(dir) = &self.released else { return Ok(None) };
+        Ok(Some(environment.pool()?.name("bench-release").binaries(Binaries::in_dir(dir)?)))
+    }
 }
 
 /// The migrations of one set of programs on one kind of disk.
@@ -52,13 +60,10 @@ pub(super) fn run(
     report: &mut Report,
 ) -> Result<()> {
     if let Some(mib) = options.guest_mib {
-        (guest.memory_mib, guest.initrd) = (mib, guest.kernel);
+        (guest.memory_mib, guest.content_place) = (mib, crate::bench::guest::ContentPlace::Nowhere);
     }
     let mut builders = vec![("poold", environment.pool()?)];
-    if let Some(dir) = &options.released {
-        builders
-            .push(("release", environment.pool()?.name("bench-release").binaries(Binaries::in_dir(dir)?)));
-    }
+    builders.extend(options.released_pool(environment)?.map(|pool| ("release", pool)));
     let mut stages = Vec::new();
     for (name, builder) in builders {
         stages.push((name, Testbed::prepare_on(builder.injection(Injection::Faults), &guest, 3)?));

@@ -1,6 +1,6 @@
 //! `cargo xtask bench migrate`: live-migrates the same guest under Debian's qemu and under poold in one run.
 //!
-//! The guest is the probe (a PVH ELF) with 1 GiB of memory and an initrd of 512 MiB ([`content`]). It walks its working
+//! The guest is the probe (a PVH ELF) with 1 GiB of memory of which 512 MiB hold [`content`]. It walks its working
 //! set as fast as it can. poold migrates it between hosts of a real pool with three voters;
 //! qemu is driven over QMP. The two alternate, each with a freshly booted
 //! guest ([`paired_runs`]), optionally followed by the work that every migration must do ([`baseline`]). The remaining
@@ -17,7 +17,7 @@ pub(super) mod testbed;
 mod threads;
 
 use super::Environment;
-use super::guest::{GuestSpec, Machine, MigrationMetrics, TARGET_MEMORY_BYTES, WalkProgress};
+use super::guest::{ContentPlace, GuestSpec, Machine, MigrationMetrics, TARGET_MEMORY_BYTES, WalkProgress};
 use super::qemu::{self, Mode};
 use super::report::{Report, quantile};
 use ::tests::build_probe;
@@ -82,7 +82,7 @@ impl Workload {
         }
     }
 
-    /// Returns how many bytes of guest memory the benchmark workload writes outside the initrd.
+    /// Returns how many bytes of guest memory the benchmark workload writes outside the content.
     fn written_bytes(self) -> usize {
         if self == Self::Random { 0 } else { self.working_set() as usize }
     }
@@ -91,20 +91,31 @@ impl Workload {
         match self {
             Self::Small => "wss=16M light=1 disk=0",
             Self::Equal => "wss=256M alike=1 disk=0",
-            Self::Distinct => "wss=256M light=1 disk=0",
-            Self::Random => "wss=256M light=1 initrd=1 disk=0",
+            Self::Distinct | Self::Random => "wss=256M light=1 disk=0",
         }
     }
 
-    fn goals(self, mode: Mode, content: Content) -> Goals {
-        let total = match (self, content) {
-            _ if mode.has_tls() => 0.25,
-            (_, Content::Files) => 0.6,
-            (Self::Small, Content::Random) => 2.2,
-            (Self::Equal | Self::Distinct | Self::Random, Content::Random) => 1.0,
+    fn goals(self, machine: Machine, mode: Mode, content: Content) -> Goals {
+        let (total, downtime) = match (machine, self, content) {
+            (Machine::Builtin, Self::Small, _) => (1.4, 0.2),
+            (Machine::Builtin, _, _) => (0.8, 0.3),
+            (Machine::Q35(_), Self::Small, Content::Random) => (1.7, 1.2),
+            (Machine::Q35(_), Self::Small, Content::Files) => (1.7, 2.0),
+            (Machine::Q35(_), _, _) => (1.5, 2.5),
         };
-        let (downtime, back) = if self == Self::Small { (0.15, 0.2) } else { (0.5, 0.3) };
-        Goals { total, downtime, cpu: if mode.has_tls() { total } else { 2.2 }, back }
+        let total = match content {
+            _ if mode.has_tls() => 0.25,
+            Content::Files => 0.6,
+            Content::Random => total,
+        };
+        let cpu = if mode.has_tls() {
+            total
+        } else if machine == Machine::Builtin {
+            1.4
+        } else {
+            1.7
+        };
+        Goals { total, downtime, cpu, back: if self == Self::Small { 0.2 } else { 0.3 } }
     }
 }
 
@@ -120,7 +131,7 @@ pub struct Options {
     /// Runs only these workloads, and skips the cases without a qemu counterpart
     #[arg(long, value_enum)]
     only: Vec<Workload>,
-    /// Content of the initrd, which fills half of the guest's memory
+    /// Content of half of the guest's memory
     #[arg(long, value_enum, default_value_t = Content::Random)]
     content: Content,
     /// Measures only the downtime of this many migrations; every second one returns to the previous host
@@ -129,6 +140,9 @@ pub struct Options {
     /// Measures only the CPU time of each thread, with one, two and four connections
     #[arg(long, group = "alone", conflicts_with_all = ["only", "rest"])]
     threads: bool,
+    /// Uses the q35 machine
+    #[arg(long, conflicts_with = "tcg")]
+    q35: bool,
     /// Uses the q35 machine with an emulated CPU, which needs no KVM
     #[arg(long, requires = "alone")]
     tcg: bool,
@@ -149,7 +163,7 @@ pub struct Options {
 pub(super) struct GuestFiles {
     run: Run,
     kernel: PathBuf,
-    initrd: PathBuf,
+    content: PathBuf,
 }
 
 impl GuestFiles {
@@ -160,8 +174,8 @@ impl GuestFiles {
 
     fn new(content: Content) -> Result<Self> {
         let (kernel, run) = (build_probe()?, Run::new(&runs_dir())?);
-        let files = Self { initrd: run.dir.join("content"), kernel, run };
-        content.write(&files.initrd)?;
+        let files = Self { content: run.dir.join("content"), kernel, run };
+        content.write(&files.content)?;
         Ok(files)
     }
 
@@ -171,14 +185,21 @@ impl GuestFiles {
     }
 
     fn busy_guest(&self, busy: Workload) -> GuestSpec<'_> {
-        self.guest(busy.cmdline(), busy.working_set())
+        let guest = self.guest(busy.cmdline(), busy.working_set());
+        if busy == Workload::Random {
+            guest
+        } else {
+            GuestSpec { content_place: ContentPlace::AboveWorkingSet, ..guest }
+        }
     }
 
+    /// Returns a guest whose working set has the content.
     fn guest(&self, cmdline: &'static str, working_set: u64) -> GuestSpec<'_> {
         GuestSpec {
             machine: Machine::Builtin,
             kernel: &self.kernel,
-            initrd: &self.initrd,
+            content: &self.content,
+            content_place: ContentPlace::WorkingSet,
             cmdline,
             memory_mib: MEMORY_MIB,
             working_set_pages: working_set / PAGE_BYTES,
@@ -195,6 +216,7 @@ impl Drop for GuestFiles {
 /// Inputs and report shared by all migration measurements.
 struct Bench<'a> {
     environment: &'a Environment,
+    machine: Machine,
     files: &'a GuestFiles,
     report: Report,
 }
@@ -202,8 +224,9 @@ struct Bench<'a> {
 /// Runs the migration benchmark and prints a table for each workload and a summary of the goals.
 pub fn run(options: &Options, environment: &Environment) -> Result<()> {
     let machine = Machine::prepare(options.tcg)?;
+    let machine = if options.q35 { Machine::Q35(::tests::Accelerator::Kvm) } else { machine };
     let files = GuestFiles::new(options.content)?;
-    let mut bench = Bench { environment, files: &files, report: Report::default() };
+    let mut bench = Bench { environment, machine, files: &files, report: Report::default() };
     if options.threads {
         threads::run(
             environment,
@@ -214,7 +237,7 @@ pub fn run(options: &Options, environment: &Environment) -> Result<()> {
         return bench.report.end(options.check);
     }
     if let Some(count) = options.downtimes {
-        let guest = files.guest("wss=16M light=1 disk=1", Workload::Small.working_set());
+        let guest = GuestSpec { cmdline: "wss=16M light=1 disk=1", ..files.small_guest() };
         downtimes::run(
             environment,
             GuestSpec { machine, ..guest },
@@ -245,11 +268,15 @@ impl Bench<'_> {
     /// that has migrated away.
     fn compare_with_qemu(&mut self, guests: &[Workload], options: &Options) -> Result<()> {
         let (mode, pairs) = (options.qemu, options.pairs);
-        let mut stage = Testbed::prepare(self.environment, &self.files.busy_guest(guests[0]), HOSTS)?;
+        let guest_for = |busy| GuestSpec { machine: self.machine, ..self.files.busy_guest(busy) };
+        let mut stage = Testbed::prepare(self.environment, &guest_for(guests[0]), HOSTS)?;
+        let released = options.series.released_pool(self.environment)?;
+        let mut released =
+            released.map(|pool| Testbed::prepare_on(pool, &guest_for(guests[0]), HOSTS)).transpose()?;
         for &busy in guests {
             println!("── working set: {}", busy.name());
-            let guest = self.files.busy_guest(busy);
-            let mut turns = Vec::new();
+            let guest = guest_for(busy);
+            let (mut turns, mut released_turns) = (Vec::new(), Vec::new());
             for turn in 1..=pairs {
                 println!("run {turn} of {pairs}");
                 // Alternate whether qemu's migration or ours runs first.
@@ -260,16 +287,20 @@ impl Bench<'_> {
                     let ours = self.by_ours(&mut stage, &guest)?;
                     (self.by_qemu(&stage, &guest, mode)?, ours)
                 };
-                let least = options.baseline.then(|| self.measure_baseline(&mut stage, busy)).transpose()?;
+                let least =
+                    options.baseline.then(|| self.measure_baseline(&mut stage, &guest, busy)).transpose()?;
                 turns.push(PairedRun { qemu: theirs, first: there, back, baseline: least });
+                if let Some(stage) = &mut released {
+                    let (first, back) = self.by_ours(stage, &guest)?;
+                    released_turns.push(PairedRun { qemu: theirs, first, back, baseline: None });
+                }
             }
-            paired_runs::compare(
-                &mut self.report,
-                busy.name(),
-                mode,
-                &turns,
-                busy.goals(mode, options.content),
-            );
+            let goals = busy.goals(self.machine, mode, options.content);
+            paired_runs::compare(&mut self.report, busy.name(), mode, &turns, goals);
+            if released.is_some() {
+                println!("the released programs:");
+                paired_runs::compare(&mut Report::default(), busy.name(), mode, &released_turns, goals);
+            }
         }
         Ok(())
     }
@@ -303,9 +334,14 @@ impl Bench<'_> {
 
     /// Boots the guest, waits until the point where a migration would start, and measures the baseline cost of
     /// migrating it.
-    fn measure_baseline(&self, stage: &mut Testbed, busy: Workload) -> Result<BaselineCost> {
-        let content = fs::read(&self.files.initrd)?;
-        stage.boot(&self.files.busy_guest(busy))?;
+    fn measure_baseline(
+        &self,
+        stage: &mut Testbed,
+        guest: &GuestSpec<'_>,
+        busy: Workload,
+    ) -> Result<BaselineCost> {
+        let content = fs::read(&self.files.content)?;
+        stage.boot(guest)?;
         WalkProgress::speed(stage.pid()?)?;
         let least = baseline::measure(&stage.pool, &content, busy.written_bytes(), self.environment.memory)?;
         stage.end()?;
@@ -315,7 +351,8 @@ impl Bench<'_> {
     /// Measures migrations of a guest that dirties incompressible memory faster than the link carries it.
     fn non_converging(&mut self) -> Result<()> {
         println!("── non-converging guest");
-        let guest = self.files.guest("wss=128M light=1 initrd=1 disk=0", 128 << 20);
+        let guest =
+            GuestSpec { machine: self.machine, ..self.files.guest("wss=128M light=1 disk=0", 128 << 20) };
         let mut stage = Testbed::start(self.environment, &guest, 3)?;
         let link = WalkProgress::speed(stage.pid()?)? * PAGE_BYTES as f64 * LINK_SHARE;
         for policy in ["must-finish", "post-copy"] {
@@ -336,7 +373,10 @@ impl Bench<'_> {
         // The guest rewrites this small working set within one pre-copy round, so the target lacks all of it at
         // switchover. The scattered access order defeats prefetching. With a larger working set, the resumed guest
         // would first touch pages that it has not written recently, which the target already has.
-        let guest = self.files.guest("wss=64M light=1 scatter=1 initrd=1 disk=0", 64 << 20);
+        let guest = GuestSpec {
+            machine: self.machine,
+            ..self.files.guest("wss=64M light=1 scatter=1 disk=0", 64 << 20)
+        };
         let mut stage = Testbed::start(self.environment, &guest, FEW_RUNS + 1)?;
         let mut waits = Vec::new();
         for _ in 0..FEW_RUNS {
@@ -360,7 +400,8 @@ impl Bench<'_> {
 
     fn return_migration(&mut self) -> Result<()> {
         println!("── return migration of an idle guest");
-        let guest = self.files.guest("wss=1M rate=1M disk=0", 1 << 20);
+        let guest =
+            GuestSpec { machine: self.machine, ..self.files.guest("wss=1M light=1 rate=1M disk=0", 1 << 20) };
         let mut stage = Testbed::start(self.environment, &guest, 2)?;
         let there = number(&stage.migrate(1, &[])?, "bytes_sent")?;
         let back = number(&stage.migrate(0, &[])?, "bytes_sent")?;

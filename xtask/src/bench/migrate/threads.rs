@@ -42,9 +42,8 @@ fn measure(pool: &Pool, connections: u8) -> Result<f64> {
     let before = [0, 1].map(|index| ThreadTimes::of(processes(index)));
     let mut after = before.clone();
     let record = std::thread::scope(|scope| {
-        let migration = scope.spawn(|| {
-            pool.run(&format!("vm migrate {VM} --to h2 --connections {connections} --downtime 300ms"))
-        });
+        let migration =
+            scope.spawn(|| pool.run(&format!("vm migrate {VM} --to h2 --connections {connections}")));
         while !migration.is_finished() {
             std::thread::sleep(SAMPLE_INTERVAL);
             after.iter_mut().enumerate().for_each(|(index, times)| times.update(processes(index)));

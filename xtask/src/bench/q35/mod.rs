@@ -94,7 +94,7 @@ fn boot(pool: &Pool, guest: &GuestSpec<'_>, options: &Options) -> Result<Compari
 /// Measures random reads from a volume, and from a file behind `qemu-nbd`. The block store always uses direct I/O.
 fn reads(pool: &Pool, guest: &GuestSpec<'_>, options: &Options) -> Result<[ComparisonRow; 2]> {
     disk::create_filled_volume(pool)?;
-    fs::File::open(guest.initrd)?.sync_all()?;
+    fs::File::open(guest.content)?.sync_all()?;
     let [ours, direct, cached] = medians(options.pairs as usize, || {
         let ours = disk::from_guest(pool, disk::Job::Read, guest.machine)?;
         Ok([
@@ -115,7 +115,7 @@ fn reads(pool: &Pool, guest: &GuestSpec<'_>, options: &Options) -> Result<[Compa
 fn plain_reads(pool: &Pool, guest: &GuestSpec<'_>, flags: &[&str]) -> Result<f64> {
     let dir = tempfile::tempdir_in(pool.dir())?;
     let (socket, console) = (dir.path().join("nbd"), dir.path().join("console"));
-    let image = format!("driver=raw,size={},file.filename={}", disk::BYTES, guest.initrd.display());
+    let image = format!("driver=raw,size={},file.filename={}", disk::BYTES, guest.content.display());
     let mut server = Command::new("qemu-nbd");
     server.args(flags).args(["--image-opts", &image, "--socket"]).arg(&socket).stderr(Stdio::null());
     let _server = Running(server.spawn().context("start qemu-nbd")?);
