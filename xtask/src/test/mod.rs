@@ -107,7 +107,7 @@ const END_TO_END_TOOLS: &[&str] = &[
     "restic garage /usr/share/zoneinfo/Europe/Berlin",
 ];
 
-const RELEASED_TOOLS: &[&str] = &["jq zstd python3 pgrep git"];
+const RELEASED_TOOLS: &[&str] = &["jq zstd python3 pgrep git", Q35];
 
 /// Names of the build steps that other test steps depend on.
 const PROGRAMS: &[&str] = &["build"];
