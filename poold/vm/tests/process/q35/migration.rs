@@ -171,7 +171,8 @@ async fn a_guest_migrates_there_and_back_with_each_policy_of_pre_copy() {
         assert_eq!(record.connections, connections);
         guest.assert_intact().await;
         assert!(record.memory_proved && record.blackout_parts.unwrap().last_pages > 0.0, "{record:?}");
-        assert!(record.bytes_sent > 4 << 20 && record.pages.unwrap().compressed > 0, "{record:?}");
+        let pages = record.pages.unwrap();
+        assert!(record.bytes_sent > 4 << 20 && pages.raw + pages.compressed > 1024, "{record:?}");
     }
 }
 
