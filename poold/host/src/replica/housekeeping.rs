@@ -43,7 +43,7 @@ pub struct Housekeeper {
 }
 
 /// The parts of the pool state whose change triggers a housekeeping pass, as the deletion of a volume does.
-type Interests = (Option<HostState>, u32, bool, usize);
+type Interests = (Option<HostState>, u32, bool, usize, usize);
 
 impl Housekeeper {
     pub fn new(context: NodeContext, store: StoreId, server: ReplicaServer, boot_id: String) -> Self {
@@ -107,7 +107,8 @@ impl Housekeeper {
     fn interests(&self, state: &PoolState) -> Interests {
         let host = state.hosts.get(&self.context.host).map(|host| host.state);
         let has_problem = state.store(self.store).is_some_and(|store| store.problem().is_some());
-        (host, state.settings.feature_level, has_problem, state.inventory.volumes.len())
+        // A new volume's name and size must reach the store's record at once: a recovered pool has no other source of them.
+        (host, state.settings.feature_level, has_problem, state.inventory.volumes.len(), state.volumes.len())
     }
 
     /// Updates the store's own record of its volumes' names and sizes from the pool state, and saves it.
