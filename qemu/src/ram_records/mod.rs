@@ -100,7 +100,7 @@ pub struct Block {
     pub pages: u64,
 }
 
-/// What the head of a stream says about its RAM records.
+/// The header of a QEMU migration stream, with the RAM section and the blocks that its records refer to.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Head {
     section: u32,
