@@ -5,6 +5,7 @@
 //! - [`demand`]: makes a thread wait for a page that has not arrived, with a [`userfaultfd`].
 
 pub mod demand;
+pub mod descriptor;
 mod error;
 mod huge_pages;
 pub mod memory;

@@ -8,11 +8,12 @@
 //! Accesses through [`crate::Memory`] still allocate single pages, because it disables huge pages for its mapping. If no
 //! such tmpfs can be created, guest memory uses a memfd.
 
+use crate::descriptor::opened;
 use nix::errno::Errno;
 use std::ffi::CStr;
 use std::fs::File;
 use std::io;
-use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
+use std::os::fd::{AsRawFd, OwnedFd};
 use std::sync::{Mutex, OnceLock, PoisonError};
 
 /// Commands and flags of fsconfig(2), fsopen(2) and fsmount(2), from linux/mount.h.
@@ -51,21 +52,19 @@ fn try_make() -> Option<File> {
 
 fn make() -> io::Result<File> {
     // SAFETY: the name is NUL-terminated, and the other arguments are integers.
-    let context = owned(unsafe { libc::syscall(libc::SYS_fsopen, c"tmpfs".as_ptr(), FSOPEN_CLOEXEC) })?;
+    let context = unsafe { opened(libc::syscall(libc::SYS_fsopen, c"tmpfs".as_ptr(), FSOPEN_CLOEXEC)) }?;
     // Mount with `size=0` (unlimited), because the pool already limits how much memory guests get.
     for (key, value) in [(c"huge", c"always"), (c"size", c"0"), (c"mode", c"0700")] {
         configure(&context, FSCONFIG_SET_STRING, Some((key, value)))?;
     }
     configure(&context, FSCONFIG_CMD_CREATE, None)?;
     // SAFETY: the descriptor is valid, and the other arguments are integers.
-    let mount = owned(unsafe {
-        libc::syscall(libc::SYS_fsmount, context.as_raw_fd(), FSMOUNT_CLOEXEC, MOUNT_ATTR_NOEXEC)
-    })?;
+    let mount = unsafe {
+        opened(libc::syscall(libc::SYS_fsmount, context.as_raw_fd(), FSMOUNT_CLOEXEC, MOUNT_ATTR_NOEXEC))
+    }?;
     let flags = libc::O_TMPFILE | libc::O_RDWR | libc::O_CLOEXEC;
     // SAFETY: the descriptor is valid, the name is NUL-terminated, and the other arguments are integers.
-    let file = Errno::result(unsafe { libc::openat(mount.as_raw_fd(), c".".as_ptr(), flags, MODE) })?;
-    // SAFETY: the descriptor was just opened, and nothing else owns it.
-    Ok(unsafe { File::from_raw_fd(file) })
+    unsafe { opened(libc::openat(mount.as_raw_fd(), c".".as_ptr(), flags, MODE)) }.map(File::from)
 }
 
 fn configure(context: &OwnedFd, command: libc::c_uint, option: Option<(&CStr, &CStr)>) -> io::Result<()> {
@@ -73,13 +72,6 @@ fn configure(context: &OwnedFd, command: libc::c_uint, option: Option<(&CStr, &C
     // SAFETY: the descriptor is valid. Key and value are NUL-terminated, or null where the command requires it.
     let done = unsafe { libc::syscall(libc::SYS_fsconfig, context.as_raw_fd(), command, key, value, 0) };
     Ok(Errno::result(done).map(drop)?)
-}
-
-/// Takes ownership of a descriptor that a system call has just returned, or converts its error.
-fn owned(returned: libc::c_long) -> io::Result<OwnedFd> {
-    let fd = RawFd::try_from(Errno::result(returned)?).map_err(io::Error::other)?;
-    // SAFETY: the kernel has just opened this descriptor, and nothing else owns it.
-    Ok(unsafe { OwnedFd::from_raw_fd(fd) })
 }
 
 #[cfg(test)]

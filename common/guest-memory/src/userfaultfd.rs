@@ -4,10 +4,10 @@
 //! `/dev/userfaultfd`, or `vm.unprivileged_userfaultfd`. The open device yields any number of descriptors. On kernels
 //! without the device, one descriptor is created early, which suffices because a process receives only one migration.
 
-use nix::errno::Errno;
+use crate::descriptor::opened;
 use std::fs::File;
 use std::io;
-use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
+use std::os::fd::{AsRawFd, OwnedFd};
 use std::sync::{Mutex, OnceLock, PoisonError};
 
 /// `_IO(0xAA, 0)` of linux/userfaultfd.h, which creates a userfaultfd from the device.
@@ -51,7 +51,7 @@ pub(crate) fn create() -> io::Result<OwnedFd> {
     match source() {
         UserfaultfdSource::Device(device) => {
             // SAFETY: the descriptor is open and the arguments are plain integers, so no memory is accessed.
-            owned(unsafe { libc::ioctl(device.as_raw_fd(), USERFAULTFD_IOC_NEW, FLAGS) })
+            unsafe { opened(libc::ioctl(device.as_raw_fd(), USERFAULTFD_IOC_NEW, FLAGS)) }
         }
         UserfaultfdSource::Early(early) => {
             match early.lock().unwrap_or_else(PoisonError::into_inner).take() {
@@ -64,13 +64,5 @@ pub(crate) fn create() -> io::Result<OwnedFd> {
 
 fn from_system_call() -> io::Result<OwnedFd> {
     // SAFETY: the system call takes only integer flags and accesses no memory.
-    let fd = unsafe { libc::syscall(libc::SYS_userfaultfd, FLAGS) };
-    owned(RawFd::try_from(fd).map_err(io::Error::other)?)
-}
-
-/// Takes ownership of a descriptor that a system call has just returned, or converts its error.
-fn owned(returned: libc::c_int) -> io::Result<OwnedFd> {
-    let fd = Errno::result(returned)?;
-    // SAFETY: the kernel has just opened this descriptor, and nothing else owns it.
-    Ok(unsafe { OwnedFd::from_raw_fd(fd) })
+    unsafe { opened(libc::syscall(libc::SYS_userfaultfd, FLAGS)) }
 }

@@ -3,13 +3,14 @@
 //! A userfaultfd belongs to the address space of the process that creates it, and `exec` replaces that. The keeper therefore
 //! traces QEMU up to its first instruction, and has it make the calls there. QEMU keeps neither a userfaultfd nor the device.
 
+use guest_memory::descriptor::opened;
 use guest_memory::userfaultfd::{FLAGS, USERFAULTFD_IOC_NEW};
 use nix::errno::Errno;
 use nix::sys::signal::Signal;
 use nix::sys::wait::{WaitStatus, waitpid};
 use nix::unistd::Pid;
 use std::io;
-use std::os::fd::{AsRawFd as _, FromRawFd as _, OwnedFd, RawFd};
+use std::os::fd::{AsRawFd as _, OwnedFd, RawFd};
 
 /// The instruction `syscall`.
 const SYSCALL: usize = 0x050f;
@@ -58,10 +59,8 @@ fn call_in(pid: Pid, number: libc::c_long, [rdi, rsi, rdx]: [u64; 3]) -> io::Res
 
 /// Makes a system call that takes integers and returns a new descriptor.
 fn open_by(number: libc::c_long, first: i32, second: u64) -> io::Result<OwnedFd> {
-    // SAFETY: the call accesses no memory.
-    let fd = Errno::result(unsafe { libc::syscall(number, first, second, 0) })?;
-    // SAFETY: the kernel has just opened this descriptor, and nothing else owns it.
-    Ok(unsafe { OwnedFd::from_raw_fd(fd as RawFd) })
+    // SAFETY: the call accesses no memory, and returns a new descriptor.
+    unsafe { opened(libc::syscall(number, first, second, 0)) }
 }
 
 /// Returns `count` userfaultfds of a child that [`prepare_child`] has prepared, and lets it run. It has inherited
