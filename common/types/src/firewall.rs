@@ -100,6 +100,12 @@ impl AddressSet {
         let zeros = [IpAddr::from([0_u8; 4]), IpAddr::from([0_u8; 16])];
         Vec::from_iter(zeros.into_iter().filter_map(|zero| IpPrefix::new(zero, 0))).into()
     }
+
+    /// Returns whether the set has all addresses of both families.
+    #[must_use]
+    pub fn is_everything(&self) -> bool {
+        matches!(self.prefixes(), [v4, v6] if v4.length() == 0 && v6.length() == 0)
+    }
 }
 
 impl From<Vec<IpPrefix>> for AddressSet {

@@ -41,6 +41,6 @@ impl Rules {
     pub fn allows_everything(&self, direction: Direction) -> bool {
         self.services[direction as usize]
             .iter()
-            .any(|(service, peers)| service.protocol.is_none() && *peers == AddressSet::everything())
+            .any(|(service, peers)| service.protocol.is_none() && peers.is_everything())
     }
 }
