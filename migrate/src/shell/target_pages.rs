@@ -134,14 +134,12 @@ fn apply_jobs<V: TargetVm>(
     (events, waits): (&LinkEvents<TargetEvent>, &Arc<FaultWaits>),
 ) {
     while let Some(job) = jobs.blocking_recv() {
-        if let ApplyJob::End(applying) = job {
-            return drop(applying);
-        }
         // Apply the post-copy pages that the guest has faulted on first, ahead of the job that was just received.
         let passing = std::iter::from_fn(|| urgent.try_recv().ok());
         let passing = passing.map(|batch| ApplyJob::Batch { stream: URGENT_STREAM, batch });
         for job in passing.chain([job]) {
-            for event in apply_job(vm, &mut applier, job, (events, waits)) {
+            let Some(results) = apply_job(vm, &mut applier, job, (events, waits)) else { return };
+            for event in results {
                 let is_failure = matches!(event, TargetEvent::Failed(_));
                 let round_ended = matches!(event, TargetEvent::RoundApplied { .. });
                 if events.blocking_send(event).is_err() || is_failure {
@@ -157,17 +155,22 @@ fn apply_jobs<V: TargetVm>(
     }
 }
 
+/// Returns the events of a job, or `None` if it ends the thread.
 fn apply_job<V: TargetVm>(
     vm: &V,
     applier: &mut PageApplier,
     job: ApplyJob,
     (events, waits): (&LinkEvents<TargetEvent>, &Arc<FaultWaits>),
-) -> Vec<TargetEvent> {
+) -> Option<Vec<TargetEvent>> {
     let failed = |error: &dyn std::fmt::Display| {
         vec![TargetEvent::Failed(TargetFailure::Pages { error: error.to_string() })]
     };
-    match job {
-        ApplyJob::Urgent | ApplyJob::End(_) => Vec::new(),
+    Some(match job {
+        ApplyJob::End(applying) => {
+            drop(applying);
+            return None;
+        }
+        ApplyJob::Urgent => Vec::new(),
         ApplyJob::Batch { stream, batch } => match apply_batch(vm, applier, stream, batch, waits) {
             Ok(_) if applier.has_filled() => {
                 vm.end_on_demand();
@@ -198,7 +201,7 @@ fn apply_job<V: TargetVm>(
             Err(error) => failed(&error),
         },
         ApplyJob::Prove(rehash) => prove(vm, applier, rehash).into_iter().collect(),
-    }
+    })
 }
 
 fn apply_batch<V: TargetVm>(

@@ -22,11 +22,13 @@ impl Mobility for QemuEngine {
         config: SourceConfig,
     ) -> Result<SourceHandle, SpawnError> {
         let new_stream = || OutgoingStream::new(self.clone(), departure.clone());
-        let space =
-            PageSpace::new(&self.memory).map_err(|error| SpawnError::Thread(io::Error::other(error)))?;
-        let may_send_pages = !self.needs_plain_stream.load(Ordering::SeqCst);
-        let pages =
-            may_send_pages.then(|| OutgoingPages::new(self.clone(), new_stream(), space, config.policy));
+        let pages = if self.needs_plain_stream.load(Ordering::SeqCst) {
+            None
+        } else {
+            let space =
+                PageSpace::new(&self.memory).map_err(|error| SpawnError::Thread(io::Error::other(error)))?;
+            Some(OutgoingPages::new(self.clone(), new_stream(), space, config.policy))
+        };
         SourceTask::spawn_shared(identity, config, pages, new_stream())
     }
 
