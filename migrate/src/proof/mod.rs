@@ -352,8 +352,27 @@ impl PageHashes {
         memory: &M,
         except: &PageBitmap,
     ) -> Result<Option<PageIndex>, VmError> {
+        let pages = memory.page_count();
+        // A small sample is read in less time than a thread needs to start.
+        let threads = if self.sample == Sample::ALL { proof_threads() as u64 } else { 1 };
+        let part = |index: u64| {
+            self.first_changed_within(memory, except, pages * index / threads..pages * (index + 1) / threads)
+        };
+        std::thread::scope(|scope| {
+            let others = Vec::from_iter((1..threads).map(|index| scope.spawn(move || part(index))));
+            let others = others.into_iter().map(|thread| thread.join().expect("hashing does not panic"));
+            std::iter::once(part(0)).chain(others).find_map(Result::transpose).transpose()
+        })
+    }
+
+    fn first_changed_within<M: HashedMemory>(
+        &self,
+        memory: &M,
+        except: &PageBitmap,
+        pages: Range<u64>,
+    ) -> Result<Option<PageIndex>, VmError> {
         let mut content = [0; PAGE_BYTES];
-        for page in self.sample.pages(memory.page_count()) {
+        for page in self.sample.within(pages).map(|(_, page)| PageIndex(page)) {
             let kept = self.get(page);
             // Skip non-resident zero pages, because reading them would allocate memory.
             let next = PageIndex(page.0 + 1);
@@ -447,6 +466,12 @@ fn each_page<M: HashedMemory>(
         }
     }
     Ok(true)
+}
+
+/// Returns the number of threads that hash memory while the VM is paused.
+#[must_use]
+pub fn proof_threads() -> usize {
+    std::thread::available_parallelism().map_or(1, usize::from)
 }
 
 /// Hashes the current memory on `threads` threads. Returns `None` if `stop` was set in the meantime.

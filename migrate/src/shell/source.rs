@@ -6,7 +6,7 @@ use super::{
     identity::Identity,
     source_handle::{Request, SourceConfig, SourceHandle},
     source_link::{self, Dial, Link},
-    source_pages::{PageSender, proof_threads},
+    source_pages::PageSender,
     source_stream::StreamSender,
     spawn_driver,
     tls::agreed,
@@ -15,7 +15,7 @@ use crate::{
     converge::Policy,
     machine::SourceVm,
     moment::Moment,
-    proof::hash_bytes_per_s,
+    proof::{hash_bytes_per_s, proof_threads},
     source::{
         CancelRefused, CommitRefused, OutcomeConflict, Proof, ReclaimRefused, Source, SourceCommand,
         SourceEvent, SourcePhase, SourceProgress, SourceSettings, Transfer,
@@ -129,7 +129,7 @@ impl Method {
         config: &SourceConfig,
         context: SourceContext,
     ) -> io::Result<Self> {
-        let hash_bytes_per_s = hash_bytes_per_s(proof_threads(&*vm));
+        let hash_bytes_per_s = hash_bytes_per_s(proof_threads());
         let settings = config.settings(transfer, vm.page_count(), vm.memory_pages());
         let copier = Box::new(PageSender::spawn(vm, config, context)?);
         Ok(Self { settings: SourceSettings { hash_bytes_per_s, ..settings }, copier })

@@ -11,7 +11,7 @@ use crate::{
     bitmap::PageBitmap,
     handover::PauseMode,
     machine::SourceVm,
-    proof::{SourceMemory, hash_memory},
+    proof::{SourceMemory, hash_memory, proof_threads},
     source::{Proof, SourceCommand, SourceEvent},
     unsent::Unsent,
     wire::{Kept, StreamKind, batch::Round},
@@ -21,18 +21,12 @@ use std::sync::{Arc, atomic::Ordering, mpsc as std_mpsc};
 use tokio::sync::{mpsc, oneshot};
 use types::PageIndex;
 
-/// Returns the number of threads that hash memory while the VM is paused.
-pub(super) fn proof_threads(vm: &impl SourceVm) -> usize {
-    if vm.drops_free_pages() {
-        return 1;
-    }
-    std::thread::available_parallelism().map_or(1, usize::from)
-}
-
 pub(super) struct PageSender<V> {
     vm: Arc<V>,
     context: SourceContext,
     streams: u8,
+    /// Whether verification hashes all memory after the pause, instead of using the hashes of the sent pages.
+    hashes_anew: bool,
     jobs: std_mpsc::Sender<Job>,
     /// Queue of post-copy pages that the target has faulted on, which are sent before all others.
     urgent: Option<std_mpsc::Sender<PageIndex>>,
@@ -85,7 +79,7 @@ impl<V: SourceVm> SourceCopier for PageSender<V> {
             SourceCommand::Throttle(percents) => self.job(Job::Throttle(percents)),
             SourceCommand::Pause(mode) => self.pause(mode),
             SourceCommand::SaveState => self.job(Job::SaveState),
-            SourceCommand::HashMemory(Proof::Full) if !self.vm.drops_free_pages() => self.hash_memory(),
+            SourceCommand::HashMemory(_) if self.hashes_anew => self.hash_memory(),
             SourceCommand::HashMemory(_) => self.job(Job::Prove),
             SourceCommand::CancelWork => {
                 self.context.shared.is_cancelled.store(true, Ordering::Relaxed);
@@ -108,8 +102,11 @@ impl<V: SourceVm> SourceCopier for PageSender<V> {
 
 impl<V: SourceVm> PageSender<V> {
     pub(super) fn spawn(vm: Arc<V>, config: &SourceConfig, context: SourceContext) -> std::io::Result<Self> {
-        let jobs = Worker::spawn(vm.clone(), config, context.clone())?;
-        Ok(Self { vm, context, streams: config.streams, jobs, urgent: None })
+        // Only the hash of a page as it was sent can tell a dropped page from a lost write.
+        let hashes_anew = config.proof == Proof::Full && !vm.drops_free_pages();
+        let sample = config.proof.sample(vm.page_count(), config.migration).filter(|_| !hashes_anew);
+        let jobs = Worker::spawn(vm.clone(), config, sample, context.clone())?;
+        Ok(Self { vm, context, streams: config.streams, hashes_anew, jobs, urgent: None })
     }
 
     fn job(&self, job: Job) {
@@ -199,7 +196,7 @@ impl<V: SourceVm> PageSender<V> {
         let meter = self.context.meter.clone();
         tokio::task::spawn_blocking(move || {
             let _counted = meter.count();
-            let event = match hash_memory(&SourceMemory(&*vm), proof_threads(&*vm), &shared.is_cancelled) {
+            let event = match hash_memory(&SourceMemory(&*vm), proof_threads(), &shared.is_cancelled) {
                 Ok(Some(proof)) => SourceEvent::MemoryHashed(proof),
                 Ok(None) => return,
                 Err(error) => SourceEvent::VmFailed { error: error.to_string() },

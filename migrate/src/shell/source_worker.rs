@@ -13,9 +13,9 @@ use crate::{
     index::{self, RetainedPages},
     machine::{PAGE_BYTES, SourceVm, TrackedSince, VmError},
     moment::Moment,
-    proof::{PageHashes, SourceMemory, is_zero},
+    proof::{PageHashes, Sample, SourceMemory, is_zero},
     rate::TokenBucket,
-    source::{Proof, SourceEvent},
+    source::SourceEvent,
     unsent::Unsent,
     wire::{BatchBuffers, BatchWriter, LAUNCH_BYTES_MAX, PageFrame, batch::Round},
 };
@@ -76,10 +76,11 @@ pub(super) struct Worker<V> {
 }
 
 impl<V: SourceVm> Worker<V> {
-    /// Starts the worker thread, which ends when the job queue is dropped.
+    /// Starts the worker thread, which ends when the job queue is dropped. It keeps the hashes of the pages of `sample`.
     pub(super) fn spawn(
         vm: Arc<V>,
         config: &SourceConfig,
+        sample: Option<Sample>,
         context: SourceContext,
     ) -> std::io::Result<std_mpsc::Sender<Job>> {
         let SourceContext { shared, meter, results: out, .. } = context;
@@ -98,9 +99,6 @@ impl<V: SourceVm> Worker<V> {
             last_batch: origin,
         };
         let dirty = PageBitmap::new(vm.page_count());
-        let sample = config.proof.sample(vm.page_count(), config.migration);
-        // Full verification hashes all memory after the pause instead, unless it must tell a dropped page from a lost write.
-        let sample = sample.filter(|_| config.proof == Proof::Sampled || vm.drops_free_pages());
         let hashes = sample.map(|sample| PageHashes::sampled(vm.page_count(), sample));
         let held = TargetContents::new(hashes, VERSIONS_BYTES)
             .with_duplicate_detection(vm.page_count(), random_key());
