@@ -94,7 +94,16 @@ extern "C" fn guest_main(start_info: u64) -> ! {
     });
     let (counter, verified) =
         journal.as_ref().map_or((0, 0), |journal| (journal.counter(), journal.verified()));
-    say!("PROBE boot disk_counter=", counter, " verified=", verified, " errors=", errors, " id=", sleep::ticks());
+    say!(
+        "PROBE boot disk_counter=",
+        counter,
+        " verified=",
+        verified,
+        " errors=",
+        errors,
+        " id=",
+        sleep::ticks()
+    );
     let mut net = if params.net { net::Net::open(params.peer) } else { None };
     let mut agent = match params.agent {
         0 => None,
