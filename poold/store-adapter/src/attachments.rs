@@ -132,8 +132,7 @@ fn history(volume: &Volume, me: StoreId) -> ReplicaHistory {
         return if is_half_made { ReplicaHistory::ChosenIncomplete } else { ReplicaHistory::Chosen };
     }
     let is_in_sync = volume.isr.iter().any(|member| member.store == me);
-    let was_opened = volume.epoch_history.iter().any(|epoch| epoch.start_seq.is_some());
-    if is_in_sync && was_opened { ReplicaHistory::Opened } else { ReplicaHistory::Blank }
+    if is_in_sync && volume.was_opened() { ReplicaHistory::Opened } else { ReplicaHistory::Blank }
 }
 
 /// Returns the volume's epoch and in-sync set after an owner's proposal was accepted. Fails if the volume has since got

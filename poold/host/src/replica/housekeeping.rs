@@ -9,16 +9,16 @@ use super::unclaimed::Unclaimed;
 use pool_state::{
     PoolState,
     command::{Command, DiskCommand, DiskServes, HostCommand, ReportInventory, UpdateHost, VolumeCommand},
-    state::{HostState, StoreSpace},
+    state::{HostState, StoreSpace, Volume},
     stored::{IsrCorrection, StoreContents},
 };
 use poold_core::context::NodeContext;
 use poold_core::polling;
 use proto::{ByteCount, StoreId, VolumeId};
-use std::{collections::BTreeSet, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use storage::{ReplicaServer, Usage};
 use store_adapter::inventory::{contents, reported};
-use tokio::task::spawn_blocking;
+use tokio::{task::spawn_blocking, time::sleep_until};
 
 /// Interval between housekeeping passes while the pool state does not change. It is also the retry delay if announcing
 /// the store or removing a volume's data fails.
@@ -40,10 +40,12 @@ pub struct Housekeeper {
     labels: Labels,
     boot_id: String,
     is_upgraded: bool,
+    /// The last pool state whose changes were examined.
+    seen: Arc<PoolState>,
 }
 
 /// The parts of the pool state whose change triggers a housekeeping pass, as the deletion of a volume does.
-type Interests = (Option<HostState>, u32, bool, usize, usize);
+type Interests = (Option<HostState>, u32, bool, usize);
 
 impl Housekeeper {
     pub fn new(context: NodeContext, store: StoreId, server: ReplicaServer, boot_id: String) -> Self {
@@ -51,7 +53,8 @@ impl Housekeeper {
         // since.
         let dir = server.folder().path();
         let (unclaimed, labels) = (Unclaimed::open(dir), Labels::open(dir));
-        Self { context, store, server, unclaimed, labels, boot_id, is_upgraded: false }
+        let seen = context.consensus.local();
+        Self { context, store, server, unclaimed, labels, boot_id, is_upgraded: false, seen }
     }
 
     /// Runs one housekeeping pass and returns the store's statistics.
@@ -82,18 +85,34 @@ impl Housekeeper {
         facts
     }
 
-    /// Waits until the next housekeeping pass is due. Returns `false` if the daemon is shutting down.
-    pub async fn wait_for_work(&self) -> bool {
-        let mut states = self.context.consensus.watch();
-        let mut seen = states.borrow_and_update().clone();
-        let changed = states.wait_for(|state| {
-            let before = std::mem::replace(&mut seen, state.clone());
-            self.interests(state) != self.interests(&before) || before.volumes.has_lost_any_in(&state.volumes)
-        });
-        tokio::select! {
-            changed = changed => changed.is_ok(),
-            () = polling::next(HOUSEKEEPING_INTERVAL) => true,
-            () = self.context.shutdown.cancelled() => false,
+    /// Waits until the next housekeeping pass is due, and records the names of volumes meanwhile. Returns `false` if the
+    /// daemon is shutting down.
+    pub async fn wait_for_work(&mut self) -> bool {
+        let (mut states, due) = (self.context.consensus.watch(), polling::due(HOUSEKEEPING_INTERVAL));
+        loop {
+            let state = states.borrow_and_update().clone();
+            let before = std::mem::replace(&mut self.seen, state.clone());
+            let (mut has_left, mut is_unnamed) = (false, false);
+            before.volumes.changes(&state.volumes, |id, old, new| {
+                let is_here = |volume: &&Volume| volume.replicas.contains(&self.store);
+                has_left |=
+                    new.is_none() && (old.filter(is_here).is_some() || self.labels.get(*id).is_some());
+                is_unnamed |=
+                    new.filter(is_here).is_some_and(|it| it.was_opened() && !self.labels.describes(it));
+            });
+            if has_left || self.interests(&state) != self.interests(&before) {
+                return true;
+            }
+            // A recovered pool has no other source of a volume's name and size, so they don't wait for the next pass.
+            if is_unnamed {
+                self.note_labels().await;
+            }
+            tokio::select! {
+                biased;
+                () = self.context.shutdown.cancelled() => return false,
+                () = sleep_until(due) => return true,
+                changed = states.changed() => if changed.is_err() { return false },
+            }
         }
     }
 
@@ -107,8 +126,7 @@ impl Housekeeper {
     fn interests(&self, state: &PoolState) -> Interests {
         let host = state.hosts.get(&self.context.host).map(|host| host.state);
         let has_problem = state.store(self.store).is_some_and(|store| store.problem().is_some());
-        // A new volume's name and size must reach the store's record at once: a recovered pool has no other source of them.
-        (host, state.settings.feature_level, has_problem, state.inventory.volumes.len(), state.volumes.len())
+        (host, state.settings.feature_level, has_problem, state.inventory.volumes.len())
     }
 
     /// Updates the store's own record of its volumes' names and sizes from the pool state, and saves it.
@@ -156,7 +174,7 @@ impl Housekeeper {
         }
     }
 
-    async fn unreported_mismatches(&self) -> (Vec<IsrCorrection>, std::sync::Arc<PoolState>) {
+    async fn unreported_mismatches(&self) -> (Vec<IsrCorrection>, Arc<PoolState>) {
         // Read the pool state before listing the store's replicas. Otherwise a replica created in between would appear
         // in the state but not in the list, and look lost.
         let state = self.context.consensus.local();

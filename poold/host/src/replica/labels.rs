@@ -4,7 +4,7 @@
 //! from another pool. The label file is stored beside the data, so both move together. It is saved when a name or size
 //! changes, and otherwise once a minute while volumes are written. No decision of the pool depends on it.
 
-use pool_state::PoolState;
+use pool_state::{PoolState, state::Volume};
 use poold_core::clock::{milliseconds, unix_ms};
 use poold_core::identity::write_private;
 use poold_core::record::lines;
@@ -65,6 +65,12 @@ impl Labels {
     #[must_use]
     pub fn get(&self, volume: VolumeId) -> Option<&Label> {
         self.labels.get(&volume)
+    }
+
+    /// Returns whether the volume's present name and size are recorded.
+    #[must_use]
+    pub fn describes(&self, volume: &Volume) -> bool {
+        self.get(volume.id).is_some_and(|label| label.name == volume.name && label.size == volume.size)
     }
 
     /// Updates the volume labels from the store and the pool state, and saves them if due.
@@ -166,7 +172,6 @@ fn parse(text: &str) -> Option<BTreeMap<VolumeId, Label>> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use pool_state::state::Volume;
 
     const ID: VolumeId = VolumeId(5);
 

@@ -169,7 +169,7 @@ impl RecoveryRun<'_> {
                 note(object(), format!("resized after the backup, and keeps its size of {}", volume.size));
             }
             let later = evidence.descendant().map(|newer| newer.volumes.get(&old.id));
-            let was_opened = old.epoch_history.iter().any(|epoch| epoch.start_seq.is_some());
+            let was_opened = old.was_opened();
             let lacks = |store: &&&StoreInventory| {
                 was_opened && old.isr_member(store.store).is_some() && !store.volumes.contains_key(&old.id)
             };

@@ -86,7 +86,7 @@ impl<K: Ord + Clone, V: Clone> Table<K, V> {
 
     /// For each ID whose object differs between this table and `other`, calls `change` with the ID and both objects.
     /// Subtrees that the two tables still share are skipped.
-    pub(crate) fn changes(&self, other: &Self, mut change: impl FnMut(&K, Option<&V>, Option<&V>))
+    pub fn changes(&self, other: &Self, mut change: impl FnMut(&K, Option<&V>, Option<&V>))
     where
         V: PartialEq,
     {
@@ -100,17 +100,6 @@ impl<K: Ord + Clone, V: Clone> Table<K, V> {
                 DiffItem::Remove(id, old) => change(id, Some(old), None),
             }
         }
-    }
-
-    /// Returns whether an object of this table is missing from a later version of it.
-    #[must_use]
-    pub fn has_lost_any_in(&self, later: &Self) -> bool
-    where
-        V: PartialEq,
-    {
-        let mut has_lost = false;
-        self.changes(later, |_, _, new| has_lost |= new.is_none());
-        has_lost
     }
 
     /// Iterates over the ids in ascending order.

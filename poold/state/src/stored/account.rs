@@ -68,8 +68,7 @@ impl StoreContents {
         member.after_power_loss(&self.incarnation)?;
         // Determine whether the store must hold the volume. It must once any epoch has a recorded start, because an
         // owner records that only after every in-sync replica has stored its promise.
-        let has_begun = volume.epoch_history.iter().any(|epoch| epoch.start_seq.is_some())
-            || volume.chosen == Some(self.store);
+        let has_begun = volume.was_opened() || volume.chosen == Some(self.store);
         // Treat an incomplete replica as lost only if it is the sole member of the in-sync set; otherwise the owner
         // resyncs it from another member.
         let is_useless =

@@ -101,6 +101,7 @@ fn data_that_a_recovered_pool_does_not_know_is_restored_under_a_name_or_deleted(
         "{found:?}"
     );
     assert_eq!(of(&rubbish)["state"], "kept", "{found:?}");
+    assert_eq!(of(&rubbish)["name"], "rubbish", "the name of the newest volume is recorded too");
 
     pool.json(&["volume", "lost-found", "restore", &precious, "h1", "back"])?;
     let back = pool.json(&["volume", "show", "back"])?;

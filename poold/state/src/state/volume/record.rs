@@ -349,6 +349,12 @@ impl Volume {
     pub fn isr_member(&self, store: StoreId) -> Option<&IsrMember> {
         self.isr.iter().find(|member| member.store == store)
     }
+
+    /// Returns whether an owner has ever opened the volume. Until then, no store needs to hold anything of it.
+    #[must_use]
+    pub fn was_opened(&self) -> bool {
+        self.epoch_history.iter().any(|epoch| epoch.start_seq.is_some())
+    }
 }
 
 /// A deleted volume that can still be restored.
