@@ -1,7 +1,7 @@
 //! Routers and tunnels meet failed daemons, hosts and links.
 
 use super::support::*;
-use anyhow::Result;
+use anyhow::{Context as _, Result};
 use std::path::Path;
 use tests::fabric::{has_wireguard, nft, sh};
 use tests::links::EchoStream;
@@ -96,6 +96,12 @@ fn hosts_report_blocked_ports_small_links_taken_addresses_and_missing_programs()
     wait_router(&pool, "back", |_| true)?;
     if !has_wireguard(&switch) {
         assert!(sh(&second, "nft list ruleset")?.contains("udp dport 7445 drop"));
+        let tables = sh(&second, "nft list tables")?;
+        let table = tables.lines().find(|line| line.ends_with("_overlay")).context("the tunnels' table")?;
+        sh(&second, &format!("nft flush {table}"))?;
+        wait_for(PATIENCE, "the emptied table is filled again", || {
+            Ok(sh(&second, "nft list ruleset")?.contains("udp dport 7445 drop"))
+        })?;
         pool.run("net create secret --private")?;
         wait_output(&pool, "net show secret", "modprobe wireguard", true)?;
     }

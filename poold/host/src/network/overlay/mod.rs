@@ -42,7 +42,16 @@ pub struct Overlay {
     /// The settings of the last pass without a failure.
     applied: Option<(DesiredOverlay, Instant)>,
     ruleset_changes: Changes,
+    filter: Option<Filter>,
     probers: BTreeMap<NetworkId, Prober>,
+}
+
+/// The loaded filter of unencrypted VXLAN. It is loaded again only if it differs, because any change of the ruleset makes the
+/// firewall load its own table, which takes a second with hundreds of networks.
+struct Filter {
+    script: String,
+    /// The table as `nft` listed it after the script.
+    listing: String,
 }
 
 impl Default for Overlay {
@@ -51,6 +60,7 @@ impl Default for Overlay {
             public_key: None,
             applied: None,
             ruleset_changes: Changes::of_ruleset(),
+            filter: None,
             probers: BTreeMap::new(),
         }
     }
@@ -66,18 +76,17 @@ impl Overlay {
         let by_name = links.iter().map(|link| (link.name.as_str(), link)).collect();
         let pass = Pass { ours, wanted, links, by_name, namespace: Namespace::new(ours, "overlay") };
         let mut findings = OverlayFindings::default();
-        let is_flushed = self.ruleset_changes.any()
-            && pass.has_plain()
-            && run("nft", &["list", "table", "inet", &pass.table()], "").is_err();
+        let is_intact = |filter: &Filter| pass.list_filter().is_ok_and(|now| now == filter.listing);
+        let is_edited = self.ruleset_changes.any() && self.filter.take_if(|it| !is_intact(it)).is_some();
         let is_current =
             self.applied.as_ref().is_some_and(|(last, at)| last == wanted && at.elapsed() < RECHECK_INTERVAL);
-        if is_flushed
+        if is_edited
             || !is_current
             || !wanted.segments.iter().all(|(id, segment)| pass.has_port(*id, segment))
         {
             let common = pass.remove_stale().and_then(|()| require(&PROGRAMS));
             let (plain, encrypted) = (
-                pass.filter_plain(),
+                pass.filter_plain(&mut self.filter),
                 wireguard::apply(&pass.namespace, wanted).map(|key| self.public_key = key),
             );
             for (id, segment) in &wanted.segments {
@@ -166,8 +175,12 @@ impl Pass<'_> {
         )
     }
 
+    fn list_filter(&self) -> io::Result<String> {
+        run("nft", &["list", "table", "inet", &self.table()], "")
+    }
+
     /// Accepts unencrypted VXLAN only from hosts, and not from the guests that are masqueraded as one.
-    fn filter_plain(&self) -> io::Result<()> {
+    fn filter_plain(&self, loaded: &mut Option<Filter>) -> io::Result<()> {
         let table = self.table();
         let mut script = format!("add table inet {table}\ndelete table inet {table}\n");
         if self.has_plain() {
@@ -186,10 +199,15 @@ impl Pass<'_> {
                 chain forward {{ type filter hook forward priority filter; {forward}}}
                 }}\n"
             );
-        } else if self.ports().next().is_none() {
-            return Ok(());
+            if loaded.as_ref().is_none_or(|it| it.script != script) {
+                *loaded = None;
+                nft(&script)?;
+                *loaded = Some(Filter { script, listing: self.list_filter()? });
+            }
+        } else if loaded.take().is_some() || self.ports().next().is_some() {
+            nft(&script)?;
         }
-        nft(&script)
+        Ok(())
     }
 
     fn connect(&self, id: NetworkId, segment: &Segment) -> io::Result<()> {

@@ -17,7 +17,7 @@ use proto::{MacAddress, NetworkId};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex};
 use std::{io, time::Duration};
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::{Semaphore, SemaphorePermit, watch};
 use tokio::time::{Instant, sleep, timeout};
 
 /// The gate is extended this many times within a lease.
@@ -164,12 +164,23 @@ impl RouterTask {
         self.progress.opened.is_some_and(|at| at.elapsed() < ANNOUNCE_TIME)
     }
 
+    /// A router that passes frames must not wait for others, or it would miss the extension of its gate.
+    async fn turn(&self) -> Option<SemaphorePermit<'_>> {
+        if self.is_open() { None } else { self.setups.acquire().await.ok() }
+    }
+
     async fn with_instance<T: Send + 'static>(
         &self,
         work: impl FnOnce(&mut Instance) -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {
-        // A router that passes frames must not wait for others, or it would miss the extension of its gate.
-        let _turn = if self.is_open() { None } else { Some(self.setups.acquire().await) };
+        let _turn = self.turn().await;
+        self.in_turn(work).await
+    }
+
+    async fn in_turn<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&mut Instance) -> io::Result<T> + Send + 'static,
+    ) -> io::Result<T> {
         let instance = self.instance.clone();
         tokio::task::spawn_blocking(move || work(&mut lock(&instance))).await?
     }
@@ -205,6 +216,8 @@ impl RouterTask {
         let intact = last.filter(|(last, at)| {
             at.elapsed() < RECHECK_INTERVAL && lock(&self.instance).is_intact(&last.topology, &links)
         });
+        // While links are being added, each waiting router would keep a listing of its own.
+        drop(links);
         if intact.is_some() && self.progress.is_current {
             return Ok(());
         }
@@ -218,8 +231,10 @@ impl RouterTask {
                 self.progress.probed = None;
             }
             self.progress.is_current = false;
+            let turn = self.turn().await;
             let links = self.networks.links().await.map_err(io::Error::other)?;
-            let applied = self.with_instance(move |it| it.apply(&config, &links).map(|()| config)).await?;
+            let applied = self.in_turn(move |it| it.apply(&config, &links).map(|()| config)).await?;
+            drop(turn);
             self.progress.configured = Some((applied, Instant::now()));
         }
         self.progress.is_current = true;
