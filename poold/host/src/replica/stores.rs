@@ -1,16 +1,24 @@
 //! Registry of the stores that this host serves, with their statistics.
 
 use crate::medium::memory_behind;
+use nix::time::{ClockId, clock_gettime};
 use proto::{StoreId, VolumeId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::time::{Duration, Instant};
 use storage::{RepairCounts, ReplicaServer, Usage};
+
+/// The first store's statistics serve again for this multiple of the processor time that they took. They read every layer, and
+/// with thousands of snapshots, clients that follow tasks would otherwise keep a core busy.
+const REUSE_FACTOR: u32 = 20;
 
 /// The block stores that this host serves. Clones of this handle share their state.
 #[derive(Clone)]
 pub struct Stores {
     first: (StoreId, Arc<OnceLock<ReplicaServer>>),
+    /// The first store's last statistics, and the time until which they serve.
+    first_facts: Arc<Mutex<Option<(StoreFacts, Instant)>>>,
     /// The stores on additional disks, each with its cached statistics. They are cached because querying a hung disk
     /// would block the caller.
     further: Arc<Mutex<BTreeMap<StoreId, (ReplicaServer, StoreFacts)>>>,
@@ -45,14 +53,32 @@ impl StoreFacts {
 
 impl Stores {
     pub(super) fn new(id: StoreId) -> Self {
-        Self { first: (id, Arc::default()), further: Arc::default(), volatile: Arc::default() }
+        Self {
+            first: (id, Arc::default()),
+            first_facts: Arc::default(),
+            further: Arc::default(),
+            volatile: Arc::default(),
+        }
     }
 
     /// Returns the statistics of all served stores, starting with the first store.
     pub fn facts(&self) -> Vec<(StoreId, StoreFacts)> {
         let (id, server) = &self.first;
         let further: Vec<_> = self.lock().iter().map(|(id, (_, facts))| (*id, facts.clone())).collect();
-        server.get().map(|server| (*id, StoreFacts::of(server))).into_iter().chain(further).collect()
+        server.get().map(|server| (*id, self.facts_of_first(server))).into_iter().chain(further).collect()
+    }
+
+    fn facts_of_first(&self, server: &ReplicaServer) -> StoreFacts {
+        let last = || self.first_facts.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some((facts, _)) = last().as_ref().filter(|(_, until)| Instant::now() < *until) {
+            return facts.clone();
+        }
+        let cpu_time =
+            || clock_gettime(ClockId::CLOCK_THREAD_CPUTIME_ID).map_or(Duration::ZERO, Duration::from);
+        let before = cpu_time();
+        let facts = StoreFacts::of(server);
+        *last() = Some((facts.clone(), Instant::now() + cpu_time().saturating_sub(before) * REUSE_FACTOR));
+        facts
     }
 
     /// Returns whether a store is currently served.

@@ -262,7 +262,7 @@ impl PoolState {
 
     /// Returns a VM's snapshots, oldest first.
     pub fn snapshots_of_vm(&self, vm: VmId) -> impl Iterator<Item = &crate::state::VmSnapshot> {
-        self.vm_snapshots.values().filter(move |snapshot| snapshot.vm == vm)
+        self.vm_snapshots_with(crate::state::Key::Vm(vm))
     }
 
     /// Returns a VM snapshot's name as `VM@NAME`, or its id if the snapshot is unknown.

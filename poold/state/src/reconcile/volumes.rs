@@ -6,7 +6,7 @@ use super::{
 };
 use crate::{
     command::{Command, ScrubEnd, TransferEnd, VolumeCommand},
-    state::{PoolState, ScrubCursor, TransferKey, TransferPurpose, TransferSession, VmSnapshot, Volume},
+    state::{Key, PoolState, ScrubCursor, TransferKey, TransferPurpose, TransferSession, VmSnapshot, Volume},
 };
 use std::collections::BTreeSet;
 use types::{HostId, ProcessKey, limits::BLOCK_BYTES};
@@ -23,13 +23,15 @@ fn owned_by(state: &PoolState, me: HostId) -> impl Iterator<Item = &Volume> {
             None => volume.service.as_ref().is_some_and(|service| service.serves_at(volume.epoch)),
         },
     };
-    state.volumes_with(crate::state::Key::Host(me)).filter(serves)
+    state.volumes_with(Key::Host(me)).filter(serves)
 }
 
 /// Returns the next operations that this host's volume owners must perform in order with their writes.
 #[must_use]
 pub fn reconcile_work(state: &PoolState, me: HostId) -> Vec<HostAction> {
-    let work = owned_by(state, me).filter_map(|volume| {
+    let pending = state.volumes_with_pending_snapshots();
+    let busy = owned_by(state, me).filter(|it| it.rewriting.is_some() || pending.contains(&it.id));
+    let work = busy.filter_map(|volume| {
         let work = state.work_for(volume)?;
         Some(HostAction::Work { volume: volume.id, epoch: volume.epoch, work })
     });
@@ -39,7 +41,7 @@ pub fn reconcile_work(state: &PoolState, me: HostId) -> Vec<HostAction> {
 /// Returns the VM snapshots that this host's VM processes must take.
 #[must_use]
 pub fn reconcile_vm_snapshots(state: &PoolState, me: HostId) -> Vec<HostAction> {
-    let wanted = state.vm_snapshots.values().filter(|snapshot| !snapshot.is_ready());
+    let wanted = state.vm_snapshots_with(Key::Pending);
     let action = |snapshot: &VmSnapshot| {
         let vm = state.vms.get(&snapshot.vm).filter(|vm| vm.placement == Some(me))?;
         let is_due = state.vm_snapshot_due(vm).is_some_and(|due| due.id == snapshot.id);

@@ -3,7 +3,8 @@
 use crate::form::is_default;
 use crate::limits::EVENTS_MAX;
 use imbl::Vector;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use std::sync::Arc;
 use types::labels::Labels;
 
 /// An event caused by a log entry.
@@ -195,8 +196,18 @@ impl EventKind {
 /// A bounded log of the most recent events.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 pub struct EventLog {
-    events: Vector<Event>,
+    /// Each change copies whole chunks of the vector, so the events themselves are shared.
+    #[serde(serialize_with = "serialize_shared", deserialize_with = "deserialize_shared")]
+    events: Vector<Arc<Event>>,
     oldest_revision: u64,
+}
+
+fn serialize_shared<S: Serializer>(events: &Vector<Arc<Event>>, serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.collect_seq(events.iter().map(Arc::as_ref))
+}
+
+fn deserialize_shared<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vector<Arc<Event>>, D::Error> {
+    Ok(Vec::<Event>::deserialize(deserializer)?.into_iter().map(Arc::new).collect())
 }
 
 impl FromIterator<Event> for EventLog {
@@ -216,7 +227,7 @@ impl EventLog {
 
     /// Returns all stored events, oldest first.
     pub fn iter(&self) -> impl DoubleEndedIterator<Item = &Event> {
-        self.events.iter()
+        self.events.iter().map(Arc::as_ref)
     }
 
     /// Returns the events of `revision` and later, oldest first, or `None` if the log no longer reaches back that far.
@@ -225,12 +236,12 @@ impl EventLog {
         if revision < self.oldest_revision {
             return None;
         }
-        Some(self.events.iter().skip(self.count_before(revision)))
+        Some(self.iter().skip(self.count_before(revision)))
     }
 
     /// Returns the events of the newest revision, if that is `revision`, newest first.
     pub(crate) fn of_revision(&self, revision: u64) -> impl Iterator<Item = &Event> {
-        self.events.iter().rev().take_while(move |event| event.revision == revision)
+        self.iter().rev().take_while(move |event| event.revision == revision)
     }
 
     fn count_before(&self, revision: u64) -> usize {
@@ -245,7 +256,7 @@ impl EventLog {
 
     /// Appends an event. If the log is full, all events of the oldest revision are dropped together.
     pub(crate) fn push(&mut self, event: Event) {
-        self.events.push_back(event);
+        self.events.push_back(Arc::new(event));
         while self.events.len() > EVENTS_MAX {
             let oldest = self.events[0].revision;
             while self.events.front().is_some_and(|event| event.revision == oldest) {
@@ -258,7 +269,7 @@ impl EventLog {
     /// Like [`push`](Self::push), but up to half of the log keeps older events that are not routine. They precede
     /// [`oldest_revision`](Self::oldest_revision), so watchers still notice the gap.
     pub(crate) fn push_sparing(&mut self, event: Event) {
-        self.events.push_back(event);
+        self.events.push_back(Arc::new(event));
         while self.events.len() > EVENTS_MAX {
             let mut spared = self.count_before(self.oldest_revision);
             if spared > EVENTS_MAX / 2 {
@@ -280,7 +291,7 @@ impl EventLog {
     /// Sets the cause of the newest event.
     pub(crate) fn set_last_cause(&mut self, cause: EventCause) {
         if let Some(event) = self.events.back_mut() {
-            event.cause = Some(cause);
+            Arc::make_mut(event).cause = Some(cause);
         }
     }
 
@@ -292,14 +303,14 @@ impl EventLog {
     /// Edits the newest events, those of `revision`, in order.
     pub(crate) fn edit_revision(&mut self, revision: u64, mut edit: impl FnMut(&mut Event)) {
         for position in self.events.len() - self.of_revision(revision).count()..self.events.len() {
-            edit(&mut self.events[position]);
+            edit(Arc::make_mut(&mut self.events[position]));
         }
     }
 
     /// Returns a log with edited copies of some events.
     pub(crate) fn filtered(&self, keep: impl Fn(&Event) -> bool, edit: impl Fn(&mut Event)) -> Self {
-        let mut events: Vec<Event> = self.events.iter().filter(|event| keep(event)).cloned().collect();
+        let mut events: Vec<Event> = self.iter().filter(|event| keep(event)).cloned().collect();
         events.iter_mut().for_each(edit);
-        Self { events: events.into(), oldest_revision: self.oldest_revision }
+        Self { events: events.into_iter().map(Arc::new).collect(), oldest_revision: self.oldest_revision }
     }
 }

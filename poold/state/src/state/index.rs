@@ -10,7 +10,7 @@
 
 use super::{
     BackupJob, Host, HostDisk, Migration, PoolState, Snapshot, SnapshotPurpose, SnapshotState, Table, Task,
-    TaskKind, Vm, Volume, keys::KeyIndex,
+    TaskKind, Vm, VmSnapshot, Volume, keys::KeyIndex,
 };
 use imbl::{OrdMap, OrdSet};
 use std::collections::BTreeSet;
@@ -24,6 +24,8 @@ pub struct Index {
     running_migrations: OrdSet<MigrationId>,
     pub(super) vm_keys: KeyIndex<Vm>,
     pub(super) volume_keys: KeyIndex<Volume>,
+    pub(super) vm_snapshot_keys: KeyIndex<VmSnapshot>,
+    pub(super) snapshot_keys: KeyIndex<Snapshot>,
     replicas_at: OrdMap<StoreId, OrdSet<VolumeId>>,
     /// The number of replicas of each size on a store.
     replica_sizes: OrdMap<(StoreId, ByteCount), usize>,
@@ -59,6 +61,8 @@ impl Index {
             && self.running_migrations == other.running_migrations
             && self.vm_keys.agrees_with(&other.vm_keys)
             && self.volume_keys.agrees_with(&other.volume_keys)
+            && self.vm_snapshot_keys.agrees_with(&other.vm_snapshot_keys)
+            && self.snapshot_keys.agrees_with(&other.snapshot_keys)
             && self.replicas_at == other.replicas_at
             && self.replica_sizes == other.replica_sizes
             && self.unsettled == other.unsettled
@@ -185,6 +189,8 @@ impl PoolState {
         let (mut hosts, mut volumes) = (BTreeSet::new(), BTreeSet::new());
         index.vm_keys.follow(&self.vms);
         index.volume_keys.follow(&self.volumes);
+        index.vm_snapshot_keys.follow(&self.vm_snapshots);
+        index.snapshot_keys.follow(&self.snapshots);
         index.follow_work(self, &mut hosts);
         index.follow_hosts(self, &mut hosts);
         let of_hosts = hosts.into_iter().flat_map(|host| self.stores_of(host)).map(|store| store.id());

@@ -1,15 +1,15 @@
-//! Finds VMs and volumes by name, host, network or address, without reading the others.
+//! Finds VMs, volumes and snapshots by name, host, network, address or VM, without reading the others.
 //!
 //! Results are right even in the middle of an entry, or after a state was decoded: the objects that have changed since the
 //! index was updated are read directly.
 
-use super::{NicSpec, PoolState, Table, Vm, Volume};
+use super::{NicSpec, PoolState, Snapshot, SnapshotState, Table, Vm, VmSnapshot, Volume};
 use imbl::OrdSet;
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::net::Ipv4Addr;
 use std::ops::RangeInclusive;
-use types::{HostId, MacAddress, NetworkId, VmId, VolumeId};
+use types::{HostId, MacAddress, NetworkId, SnapshotId, VmId, VmSnapshotId, VolumeId};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Key {
@@ -23,6 +23,12 @@ pub(crate) enum Key {
     Extras(NetworkId),
     Mac(MacAddress),
     Address(NetworkId, Ipv4Addr),
+    /// The VM of a snapshot.
+    Vm(VmId),
+    /// The volume with a snapshot's memory.
+    Memory(VolumeId),
+    /// A snapshot that is not ready.
+    Pending,
 }
 
 impl Key {
@@ -62,6 +68,26 @@ impl Keyed for Volume {
     fn keys(&self) -> BTreeSet<Key> {
         let hosts = [self.owner.map(|owner| owner.host), self.service.as_ref().map(|service| service.host)];
         hosts.into_iter().flatten().map(Key::Host).chain([Key::name(&self.name)]).collect()
+    }
+}
+
+impl Keyed for Snapshot {
+    type Id = SnapshotId;
+
+    fn keys(&self) -> BTreeSet<Key> {
+        (!matches!(self.state, SnapshotState::Ready { .. })).then_some(Key::Pending).into_iter().collect()
+    }
+}
+
+impl Keyed for VmSnapshot {
+    type Id = VmSnapshotId;
+
+    fn keys(&self) -> BTreeSet<Key> {
+        let memory = self.memory.as_ref().map(|memory| Key::Memory(memory.volume));
+        [Some(Key::Vm(self.vm)), memory, (!self.is_ready()).then_some(Key::Pending)]
+            .into_iter()
+            .flatten()
+            .collect()
     }
 }
 
@@ -123,6 +149,16 @@ impl PoolState {
     /// Returns the volumes that have a key, in the order of their IDs.
     pub(crate) fn volumes_with(&self, key: Key) -> impl Iterator<Item = &Volume> {
         self.index.volume_keys.objects(&self.volumes, key)
+    }
+
+    /// Returns the VM snapshots that have a key, oldest first.
+    pub(crate) fn vm_snapshots_with(&self, key: Key) -> impl Iterator<Item = &VmSnapshot> {
+        self.index.vm_snapshot_keys.objects(&self.vm_snapshots, key)
+    }
+
+    /// Returns the volumes that have a snapshot which is being taken or deleted.
+    pub(crate) fn volumes_with_pending_snapshots(&self) -> BTreeSet<VolumeId> {
+        self.index.snapshot_keys.objects(&self.snapshots, Key::Pending).map(|it| it.volume).collect()
     }
 
     /// Returns the VM of this name. Only a limited role's view has several, which are hidden.

@@ -61,7 +61,7 @@ impl PoolState {
     /// Returns the VM snapshot whose saved memory is in this volume, if any.
     #[must_use]
     pub fn snapshot_with_memory_in(&self, volume: VolumeId) -> Option<&VmSnapshot> {
-        self.vm_snapshots.values().find(|it| it.memory.as_ref().is_some_and(|memory| memory.volume == volume))
+        self.vm_snapshots_with(crate::state::Key::Memory(volume)).next()
     }
 
     /// Returns whether a volume holds the saved memory of a suspended VM or of a VM snapshot.
