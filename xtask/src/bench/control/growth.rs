@@ -109,6 +109,8 @@ impl Bench {
             Ok(extra_cpu_ms(&processes, || (0..LABELS).try_for_each(change))?.iter().sum::<f64>()
                 / LABELS as f64)
         };
+        // The start of the guests must not raise the reference.
+        rest(super::SETTLE)?;
         let plain_ms = cost_ms("note")?;
         let rules = Vec::from_iter((0..RULES).map(|rule| format!("tcp/{},from=app=a{rule}", 1000 + rule)));
         let set = json!({ "name": "base", "selector": "env=prod", "inbound": rules });

@@ -139,13 +139,18 @@ pub fn run(options: &Options, environment: &Environment) -> Result<()> {
             Objects::Volumes => (builder, Bench::grow_volumes),
             Objects::Snapshots => (builder.emulated_without_kvm(), Bench::grow_snapshots),
             Objects::Templates => (builder, Bench::grow_templates),
-            Objects::LargestVm => (builder.hosts(5).vm_memory_bytes(2 << 40), Bench::largest_vm),
+            Objects::LargestVm => {
+                (builder.hosts(5).vm_memory_bytes(snapshots::LARGE_HOST_BYTES), Bench::largest_vm)
+            }
         };
-        let mut bench = start(builder)?;
-        // The rows before a failure took minutes, and show where it began.
-        let result = measure(&mut bench);
-        bench.print();
-        result?;
+        let run = || {
+            let mut bench = start(builder)?;
+            // The rows before a failure took minutes, and show where it began.
+            let result = measure(&mut bench);
+            bench.print();
+            result
+        };
+        if matches!(objects, Objects::LargestVm) { snapshots::on_large_machine(run) } else { run() }?;
     }
     Ok(())
 }

@@ -5,16 +5,43 @@ use super::{Bench, LOAD_DEADLINE, Measurement, highest};
 use ::tests::vms::PROBE_IMAGE;
 use ::tests::wait::{PATIENCE, wait_for};
 use anyhow::{Result, ensure};
+use nix::mount::{MsFlags, mount};
+use nix::sched::{CloneFlags, unshare};
 use serde_json::json;
+use std::fs;
 use std::ops::Range;
+use std::panic::resume_unwind;
 use std::time::Instant;
 use types::limits::pool::{
-    REPLICAS_MAX, SNAPSHOTS_MAX, TEMPLATES_MAX, VCPUS_MAX, VM_DISKS_MAX, VM_MEMORY_BYTES_MAX, VM_NICS_MAX,
-    VM_SNAPSHOTS_MAX, VOLUME_BYTES_MAX,
+    REPLICAS_MAX, SNAPSHOTS_MAX, TEMPLATES_WITH_IMAGES_MAX, VCPUS_MAX, VM_DISKS_MAX, VM_MEMORY_BYTES_MAX,
+    VM_NICS_MAX, VM_SNAPSHOTS_MAX, VOLUME_BYTES_MAX,
 };
 
 /// Number of VMs whose disks and snapshots, each at their limits, fit into the pool.
 const VMS: usize = SNAPSHOTS_MAX / VM_SNAPSHOTS_MAX / VM_DISKS_MAX;
+
+/// The memory of each host of the largest VM.
+pub(super) const LARGE_HOST_BYTES: u64 = 2 * VM_MEMORY_BYTES_MAX;
+
+/// Runs `work` where `/proc/meminfo` shows [`LARGE_HOST_BYTES`], since a daemon offers no more than its machine has. The guest
+/// touches only a few of its pages.
+pub(super) fn on_large_machine(work: impl FnOnce() -> Result<()> + Send) -> Result<()> {
+    const MEMINFO: &str = "/proc/meminfo";
+    let line = |line: &str| match line.split_once(':') {
+        Some((name @ ("MemTotal" | "MemAvailable"), _)) => format!("{name}: {} kB\n", LARGE_HOST_BYTES >> 10),
+        _ => format!("{line}\n"),
+    };
+    let file = tempfile::NamedTempFile::new()?;
+    fs::write(&file, fs::read_to_string(MEMINFO)?.lines().map(line).collect::<String>())?;
+    // Only this thread and the programs that it starts get the new mount namespace.
+    let in_namespace = || {
+        unshare(CloneFlags::CLONE_NEWNS)?;
+        mount(None::<&str>, "/", None::<&str>, MsFlags::MS_REC | MsFlags::MS_PRIVATE, None::<&str>)?;
+        mount(Some(file.path()), MEMINFO, None::<&str>, MsFlags::MS_BIND, None::<&str>)?;
+        work()
+    };
+    std::thread::scope(|scope| scope.spawn(in_namespace).join()).unwrap_or_else(|panic| resume_unwind(panic))
+}
 
 impl Bench {
     /// Starts a quiet probe guest that has all the disks that it can have, the first with these options.
@@ -25,7 +52,7 @@ impl Bench {
             self.pool.run(&format!("volume create {name}-{disk} {size}"))?;
             create += &format!(" --disk {name}-{disk}");
         }
-        let cmdline = ["--cmdline", "wss=260K rate=1K light=1 disk=0"];
+        let cmdline = ["--cmdline", "wss=260K rate=1M light=1 disk=0"];
         self.pool.json(&Vec::from_iter(
             create.split(' ').chain(cmdline).chain(self.pool.probe_machine().iter().copied()),
         ))?;
@@ -66,13 +93,15 @@ impl Bench {
     }
 
     pub(super) fn grow_templates(&mut self) -> Result<()> {
+        self.pool.import_probe()?;
         let image = self.pool.dir().join("disk.raw");
-        std::fs::write(&image, vec![7; 1 << 20])?;
+        fs::write(&image, vec![7; 1 << 20])?;
         let mut count = 0;
-        for size in [TEMPLATES_MAX / 10, TEMPLATES_MAX] {
+        for size in [TEMPLATES_WITH_IMAGES_MAX / 10, TEMPLATES_WITH_IMAGES_MAX] {
             let start = Instant::now();
             for number in count..size {
-                self.pool.run(&format!("template import t{number} {}", image.display()))?;
+                self.pool
+                    .run(&format!("template import t{number} {} --kernel {PROBE_IMAGE}", image.display()))?;
             }
             let import_ms = start.elapsed().as_secs_f64() * 1000.0 / (size - count) as f64;
             count = size;
