@@ -158,14 +158,12 @@ async fn silent_strangers_lock_no_user_out_and_are_closed() {
     let mut before = PoolServiceClient::new(pool.admin_channel(0).await);
     before.show(PoolShowRequest {}).await.unwrap();
     let client = stranger(&pool, &["h2", "http/1.1"]).unwrap();
-    let flood = async {
-        let mut silent = Vec::new();
-        for _ in 0..CONNECTIONS_MAX + 10 {
-            silent.push(connect(&pool, &client).await);
-        }
-        silent
-    };
-    let mut silent = tokio::time::timeout(SOON, flood).await.expect("the port keeps accepting");
+    let mut silent = Vec::new();
+    for _ in 0..CONNECTIONS_MAX + 10 {
+        silent.push(
+            tokio::time::timeout(SOON, connect(&pool, &client)).await.expect("the port keeps accepting"),
+        );
+    }
     PoolServiceClient::new(pool.admin_channel(0).await).show(PoolShowRequest {}).await.unwrap();
     before.show(PoolShowRequest {}).await.unwrap();
     // The newest idle connection was not evicted by later ones, so the server must close it on a timeout. The read

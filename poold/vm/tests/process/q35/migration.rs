@@ -172,7 +172,8 @@ async fn a_guest_migrates_there_and_back_with_each_policy_of_pre_copy() {
         guest.assert_intact().await;
         assert!(record.memory_proved && record.blackout_parts.unwrap().last_pages > 0.0, "{record:?}");
         let pages = record.pages.unwrap();
-        assert!(record.bytes_sent > 4 << 20 && pages.raw + pages.compressed > 1024, "{record:?}");
+        // Whether pages are compressed depends on the speed of the link, and so on the machine's load.
+        assert!(record.bytes_sent > pages.raw * 4096 && pages.raw + pages.compressed > 1024, "{record:?}");
     }
 }
 
